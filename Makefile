@@ -6,6 +6,7 @@
 #   make prove             the long proofs: hundreds of kills, a million compared answers
 #                          (RELEASED=DIR: an earlier image with its keys, which is to take today's)
 #   make bench             speed beside Debian's etcd, on an idle machine
+#   make bench-store       the store's table alone (BENCH="--keys 1000 --only put": a part of it)
 #   make profile           where the store's processor time goes under load
 #   make image             build/proa.img and what boots it
 #   make package           build/proa.deb and build/proa.tar.zst, which need no checkout
@@ -28,7 +29,7 @@ cargo = $(with_rocksdb) cargo
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates test prove bench profile clean
+.PHONY: help tools setup rocksdb kernel debian slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates test prove bench bench-store load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -53,7 +54,7 @@ debian: tools
 
 slow: setup rocksdb kernel
 
-differential clients cluster units updates prove bench profile: setup
+differential clients cluster units updates prove bench bench-store profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
@@ -171,17 +172,24 @@ prove: build
 	tests/package/typed.sh
 	tests/package/cargo.sh
 
+# The programs that put a load on the store, and the real etcd as they are told of it.
+load: rocksdb
+	$(cargo) build --release --locked -p proa-bench
+peers = $$(buildroot/peers.sh | sed 's,\(.*\) \(.*\),etcd-\1=\2/usr/bin/etcd,')
+
 # On a machine that does nothing else, in alternating rounds with the real etcd.
-# For a benchmark cargo replaces the release by programs that can unwind, which no user runs.
+bench-store: build load
+	peers=$(peers); $(release)/bench-store --json target/store.json --svg target/store.svg $(BENCH) $$peers
+
+# For the last two cargo replaces the release by programs that can unwind, which no user runs.
 bench: image
+	$(MAKE) bench-store
+	peers=$(peers); $(release)/bench-pauses $$peers
 	cp $(release)/proa target/measured
-	peers=$$(buildroot/peers.sh | sed 's,\(.*\) \(.*\),etcd-\1=\2/usr/bin/etcd,'); export PROA_BIN=$(abspath target/measured); \
-	$(cargo) bench --locked -p proa --bench store -- --json target/store.json --svg target/store.svg $$peers; \
-	$(cargo) bench --locked -p proa --bench pauses -- $$peers
 	for bench in update start; do PROA_BIN=$(abspath target/measured) $(cargo) bench --locked -p proa --bench $$bench; done
 
 # By thread and by part.
-profile: slow
+profile: load
 	@buildroot/profile.sh
 
 # Not the keys, without which no machine would take another release, and not the

@@ -21,8 +21,9 @@ chmod +x "$work/server"
 export ROCKSDB_STATIC=1 CARGO_PROFILE_RELEASE_STRIP=none
 ROCKSDB_LIB_DIR=$(buildroot/rocksdb.sh)
 export ROCKSDB_LIB_DIR
-PROA_BIN=$work/server cargo bench --locked -p proa --bench store --target-dir target/profile -- \
-    --only "put, 256 clients, 1 member" --rounds 1 --even-if-busy
+cargo build --release --locked -p proa --target-dir target/profile
+PROA_BIN=$work/server target/x86_64-unknown-linux-gnu/release/bench-store \
+    --only "put, 256 clients, 1 member" --keys 10000 --rounds 1 --seconds 5 --even-if-busy
 while kill -0 "$(<"$work/perf")" 2>/dev/null; do sleep 0.1; done
 [ -s "$work/data" ] || { cat "$work/errors" >&2; exit 1; }
 

@@ -31,6 +31,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("qemu",             "proa-qemu",         Kind::Io,   &[]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
     ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-boot", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server"]),
+    ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),
     ("tests/ports",      "proa-test-ports",   Kind::Io,   &[]),
     (".",                "proa",              Kind::Io,   &["proa-applets"]),
 ];

@@ -5,7 +5,7 @@
 //! due, and its latency counts from there, so that a pause is met by every request
 //! that fell into it.
 
-#[path = "../churn/mod.rs"]
+#[path = "../../churn/mod.rs"]
 mod churn;
 #[allow(dead_code, reason = "each benchmark uses a part of what they share")]
 mod server;
@@ -45,7 +45,7 @@ fn main() {
         ("proa, bounded by itself".to_owned(), ours(), History::Server),
         ("proa, all history kept".to_owned(), ours(), History::Nobody),
     ];
-    for arg in std::env::args().skip(1).filter(|arg| arg != "--bench") {
+    for arg in std::env::args().skip(1) {
         let Some((name, program)) = arg.split_once('=') else {
             eprintln!("bench: {arg}: give NAME=PROGRAM");
             std::process::exit(2);

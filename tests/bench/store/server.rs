@@ -9,16 +9,17 @@ use proa_etcd_client::Client;
 use proa_etcd_client::api::etcdserverpb::PutRequest;
 use proa_test_ports::free_url;
 
-/// Longest wait for a cluster to take its first write.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+/// Longest wait for a cluster to take its first write; etcd reads all its keys before.
+const START_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Between two looks whether something is so: the error of what is measured by [`until`].
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Longest wait for what a fill leaves to do.
+/// Longest wait for what a load leaves to do.
 const REST_PATIENCE: Duration = Duration::from_secs(300);
-/// Processor time that a member takes in each second while it has nothing to do, at most.
-const REST_CPU_S: f64 = 0.1;
+/// A member is at rest if it takes less than [`REST_PART`] of a processor for so long.
+const REST: Duration = Duration::from_millis(150);
+const REST_PART: f64 = 0.05;
 
 /// Busy machines are no place to measure; a build alone is a load of two.
 const MOST_LOAD: f64 = 0.7;
@@ -51,10 +52,23 @@ pub fn wait_until_idle() -> Result<(), String> {
     Ok(())
 }
 
-/// The binary of this build, or what `PROA_BIN` names.
+/// Memory that programs can still get.
+pub fn available_memory_bytes() -> u64 {
+    kib_of("/proc/meminfo", "MemAvailable:") << 10
+}
+
+/// Source: proc(5), a line of `meminfo` or `status`.
+fn kib_of(file: &str, name: &str) -> u64 {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().strip_suffix(" kB")?.parse().ok())
+        .unwrap_or_default()
+}
+
+/// The binary beside this program, or what `PROA_BIN` names.
 pub fn ours() -> Product {
-    let program =
-        std::env::var_os("PROA_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_proa")), PathBuf::from);
+    let beside = || std::env::current_exe().expect("a program has a file").with_file_name("proa");
+    let program = std::env::var_os("PROA_BIN").map_or_else(beside, PathBuf::from);
     Product { name: "proa".to_owned(), command: vec![program.display().to_string(), "etcd".to_owned()] }
 }
 
@@ -125,7 +139,8 @@ impl Servers {
         self.processes[number] = spawn(&self.folder, number, &self.lines[number]);
     }
 
-    async fn wait(&self) {
+    /// Waits until each member takes a write.
+    pub async fn wait(&self) {
         for url in &self.urls {
             let client = Client::connect(std::slice::from_ref(url)).expect("a URL made here");
             let first = PutRequest { key: "warm".into(), ..PutRequest::default() };
@@ -173,19 +188,20 @@ impl Servers {
         self.folder.path()
     }
 
-    /// Waits until the members have done what a fill leaves to do, such as merging files.
+    /// Waits until the members have done what a load leaves to do, such as merging files.
     pub async fn rest(&self) {
         let is_at_rest = async || {
             let before = self.usage().cpu_s;
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            self.usage().cpu_s - before < REST_CPU_S * self.urls.len() as f64
+            tokio::time::sleep(REST).await;
+            self.usage().cpu_s - before < REST_PART * REST.as_secs_f64() * self.urls.len() as f64
         };
         until("members at rest", REST_PATIENCE, is_at_rest).await;
     }
 
     /// Reads all files of the members, so that they are in the page cache: a host may have
-    /// taken its memory back while a large store was filled.
-    pub fn read_files(&self) {
+    /// taken its memory back while a large store was filled. Nothing of them is left to be written
+    /// while another product waits for the disk.
+    pub fn settle_files(&self) {
         let open = self.processes.iter().map(|process| PathBuf::from(format!("/proc/{}/fd", process.id())));
         let mut folders: Vec<_> = open.chain([self.folder().to_owned()]).collect();
         while let Some(folder) = folders.pop() {
@@ -197,7 +213,7 @@ impl Servers {
                     folders.push(path);
                 } else if is_file && let Ok(mut file) = File::open(path) {
                     // One that is removed meanwhile is none that is needed.
-                    let _ = std::io::copy(&mut file, &mut std::io::sink());
+                    let _ = std::io::copy(&mut file, &mut std::io::sink()).and_then(|_| file.sync_data());
                 }
             }
         }
@@ -214,19 +230,18 @@ impl Drop for Servers {
     }
 }
 
-/// Source: proc(5), `/proc/PID/stat` fields 14 and 15 and `VmRSS` of `status`.
+/// Nothing of a process that has ended.
 fn usage(pid: u32) -> Usage {
-    let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    let stat = read("stat");
-    // The name, in parentheses, may hold anything.
-    let after_name = stat.rsplit(')').next().unwrap_or_default();
-    let ticks: f64 =
-        after_name.split_whitespace().skip(11).take(2).filter_map(|n| n.parse::<f64>().ok()).sum();
-    let status = read("status");
-    let resident_kib: f64 = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok())
-        .unwrap_or_default();
-    // USER_HZ is 100 on every Linux.
-    Usage { cpu_s: ticks / 100.0, resident_mib: resident_kib / 1024.0 }
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: both pointers live through the calls.
+    unsafe {
+        if libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) == 0 {
+            libc::clock_gettime(clock, &raw mut time);
+        }
+    }
+    let resident_kib = kib_of(&format!("/proc/{pid}/status"), "VmRSS:");
+    Usage {
+        cpu_s: time.tv_sec as f64 + time.tv_nsec as f64 / 1e9,
+        resident_mib: resident_kib as f64 / 1024.0,
+    }
 }

@@ -11,16 +11,12 @@ use crate::median::median;
 pub enum Unit {
     /// Requests a second.
     Rate,
-    /// Reads a second, where writes are counted as well.
-    Reads,
     /// Events that reach their watchers, a second.
     Events,
     /// Milliseconds within which 99 of 100 requests are answered.
     P99,
     /// Processor time of all members for each request, in microseconds.
     Processor,
-    /// The same for each read, where writes are counted as well.
-    ReadProcessor,
     /// Resident memory.
     Memory,
     /// Milliseconds until something works again.
@@ -28,21 +24,20 @@ pub enum Unit {
 }
 
 impl Unit {
-    fn name(self) -> &'static str {
+    /// As it stands in a table.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Rate => "requests/s",
-            Self::Reads => "reads/s",
             Self::Events => "events/s",
             Self::P99 => "ms for 99 %",
             Self::Processor => "CPU us each",
-            Self::ReadProcessor => "CPU us a read",
             Self::Memory => "MiB",
             Self::Until => "ms",
         }
     }
 
     fn is_more_better(self) -> bool {
-        matches!(self, Self::Rate | Self::Reads | Self::Events)
+        matches!(self, Self::Rate | Self::Events)
     }
 }
 
@@ -50,6 +45,8 @@ impl Unit {
 pub struct Line {
     /// What was done.
     pub work: &'static str,
+    /// Among so many keys.
+    pub keys: u64,
     /// What is counted.
     pub unit: Unit,
     /// What ours is to be of the best peer's.
@@ -58,10 +55,20 @@ pub struct Line {
     pub values: Vec<Vec<f64>>,
 }
 
+/// A value with the digits that count.
+pub fn short(value: f64) -> String {
+    if value < 10.0 { format!("{value:.2}") } else { format!("{value:.0}") }
+}
+
 impl Line {
+    /// That of each product that took part, ours first.
+    pub fn medians(&self) -> impl Iterator<Item = f64> {
+        self.values.iter().map(|values| median(values.iter().copied()))
+    }
+
     /// Our median as a part of the best peer's; `None` without a peer.
     pub fn of_best_peer(&self) -> Option<f64> {
-        let mut medians = self.values.iter().map(|values| median(values.iter().copied()));
+        let mut medians = self.medians();
         let ours = medians.next()?;
         let best = if self.unit.is_more_better() { f64::max } else { f64::min };
         medians.reduce(best).map(|peer| ours / peer)
@@ -69,23 +76,24 @@ impl Line {
 
     /// The head of the table.
     pub fn head(products: &[&str]) -> String {
-        let columns = format!("| work | | {} | of the best peer | wanted |", products.join(" | "));
-        let rule = "---|".repeat(products.len() + 4);
+        let columns = format!("| work | keys | | {} | of the best peer | wanted |", products.join(" | "));
+        let rule = "---|".repeat(products.len() + 5);
         format!("{columns}\n|{rule}")
     }
 
     /// Its row: medians, with the least and the most of all rounds.
-    pub fn row(&self) -> String {
-        let short = |value: f64| if value < 10.0 { format!("{value:.2}") } else { format!("{value:.0}") };
+    pub fn row(&self, products: usize) -> String {
         let cell = |values: &Vec<f64>| {
             let [least, most] = [f64::min, f64::max].map(|pick| values.iter().copied().reduce(pick));
             let [least, most] = [least, most].map(|value| short(value.unwrap_or_default()));
             format!("{} ({least} to {most})", short(median(values.iter().copied())))
         };
-        let cells: Vec<String> = self.values.iter().map(cell).collect();
+        let mut cells: Vec<String> = self.values.iter().map(cell).collect();
+        cells.resize(products, "-".to_owned());
         let part = |part: Option<f64>| part.map_or("-".to_owned(), |part| format!("{part:.2}"));
         let (ours, wanted) = (part(self.of_best_peer()), part(self.wanted));
-        format!("| {} | {} | {} | {ours} | {wanted} |", self.work, self.unit.name(), cells.join(" | "))
+        let Self { work, keys, unit, .. } = self;
+        format!("| {work} | {keys} | {} | {} | {ours} | {wanted} |", unit.name(), cells.join(" | "))
     }
 }
 
@@ -98,7 +106,7 @@ pub fn json(products: &[&str], lines: &[Line]) -> Value {
             .map(|(name, values)| ((*name).to_owned(), json!(values)))
             .collect();
         json!({
-            "work": line.work, "unit": line.unit.name(), "values": values,
+            "work": line.work, "keys": line.keys, "unit": line.unit.name(), "values": values,
             "of_best_peer": line.of_best_peer(), "wanted": line.wanted,
         })
     };
@@ -107,7 +115,7 @@ pub fn json(products: &[&str], lines: &[Line]) -> Value {
 
 /// A bar for each line that has a peer: how many times as good ours is, and what is wanted.
 pub fn svg(lines: &[Line]) -> String {
-    const LEFT: f64 = 340.0;
+    const LEFT: f64 = 420.0;
     const ONE: f64 = 110.0;
     const ROW: f64 = 22.0;
     /// Longer ones are cut; the number beside them is not.
@@ -128,9 +136,10 @@ pub fn svg(lines: &[Line]) -> String {
         let (text, length) = (top + 15.0, times.min(MOST) * ONE);
         let fill = if *times >= 1.0 { "#2a7f62" } else { "#b3541e" };
         add(format_args!(
-            "<text x=\"{}\" y=\"{text}\" text-anchor=\"end\">{}, {}</text>",
+            "<text x=\"{}\" y=\"{text}\" text-anchor=\"end\">{}, {} keys, {}</text>",
             LEFT - 8.0,
             line.work,
+            line.keys,
             line.unit.name()
         ));
         add(format_args!(

@@ -27,11 +27,13 @@ pub async fn restart_ms(servers: &mut Servers) -> f64 {
     until("a read", PATIENCE, reads).await.as_secs_f64() * 1_000.0
 }
 
-/// Kills the leader, and counts from there to the first write that another member takes.
+/// Kills the leader, and counts from there to the first write that another member takes. Then the
+/// cluster becomes whole again.
 pub async fn new_leader_ms(servers: &mut Servers) -> f64 {
     let mut leader = None;
     for (number, url) in servers.urls.iter().enumerate() {
-        let status = client(url).status(StatusRequest {}).await.expect("a member that runs");
+        let patient = Client::connect(std::slice::from_ref(url)).expect("a URL made here");
+        let status = patient.status(StatusRequest {}).await.expect("a member that runs");
         if status.header.is_some_and(|header| header.member_id == status.leader) {
             leader = Some(number);
         }
@@ -41,5 +43,8 @@ pub async fn new_leader_ms(servers: &mut Servers) -> f64 {
     let other = &servers.urls[(leader + 1) % servers.urls.len()];
     let writes =
         async || client(other).put(PutRequest { key: "warm".into(), ..PutRequest::default() }).await.is_ok();
-    until("a write", PATIENCE, writes).await.as_secs_f64() * 1_000.0
+    let took = until("a write", PATIENCE, writes).await;
+    servers.restart(leader);
+    servers.wait().await;
+    took.as_secs_f64() * 1_000.0
 }

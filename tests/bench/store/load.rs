@@ -17,12 +17,17 @@ use crate::server::until;
 const CLIENTS_A_CONNECTION: usize = 8;
 /// Size of the values in bytes.
 const VALUE_BYTES: usize = 256;
-/// Keys that are written by one request where only their presence counts; etcd takes up to 128.
-const KEYS_A_TXN: u64 = 100;
+/// Keys that are written by one request where only their presence counts; etcd keeps up to
+/// 100 000 requests in memory.
+const KEYS_A_TXN: u64 = 16;
 /// Writes between two times that all watchers are waited for.
 const WRITES_WATCHED: u64 = 10;
 /// Longer than a few writes take to all watchers.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Clients so far. The number of each is its seed: a load that chose the keys of the one before
+/// would find them in caches.
+static CLIENTS: AtomicU64 = AtomicU64::new(0);
 
 /// What every client does again and again.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,7 +66,7 @@ impl Work {
 pub async fn fill(urls: &[String], work: Work, keys: u64) {
     // More clients with large requests would wait for longer than a server lets them.
     let (clients, requests) =
-        if work == Work::FillFast { (32, keys.div_ceil(KEYS_A_TXN)) } else { (256, keys) };
+        if work == Work::FillFast { (128, keys.div_ceil(KEYS_A_TXN)) } else { (256, keys) };
     run(urls, clients, work, keys, Until::Requests(requests)).await;
 }
 
@@ -120,11 +125,11 @@ pub async fn run(urls: &[String], clients: usize, work: Work, keys: u64, until: 
     }
     let made = Arc::new(AtomicU64::new(0));
     let begun = Instant::now();
-    let start = |(number, line): (usize, Line)| {
-        let client = OneClient { line, number: number as u64, work, keys };
+    let start = |line| {
+        let client = OneClient { line, number: CLIENTS.fetch_add(1, Ordering::Relaxed), work, keys };
         tokio::spawn(client.run(until, begun, Arc::clone(&made)))
     };
-    let tasks: Vec<_> = lines.into_iter().enumerate().map(start).collect();
+    let tasks: Vec<_> = lines.into_iter().map(start).collect();
     let mut latencies_us = Vec::new();
     for task in tasks {
         latencies_us.extend(task.await.expect("a client that did not panic"));
