@@ -18,6 +18,7 @@ use std::time::Instant;
 
 use super::LogError;
 use super::lock::FolderLock;
+pub use super::tail::Tail;
 use crate::metrics::METRICS;
 
 /// Files and folders, with what makes them durable as operations of their own.
@@ -60,6 +61,12 @@ pub trait Disk: Clone + Debug {
 
     /// Writes all of `bytes` at `offset`.
     fn write(&self, file: &Self::File, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// The same where nothing behind them counts, which may become zeros. From then on the file takes
+    /// only appends, each with the same `tail`.
+    fn append(&self, file: &Self::File, _tail: &mut Tail, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write(file, bytes, offset)
+    }
 
     /// Makes what was written to a file durable whose size did not change.
     fn sync_data(&self, file: &Self::File) -> io::Result<()>;
@@ -133,6 +140,11 @@ impl Disk for Files {
     fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         METRICS.log_bytes.fetch_add(bytes.len() as u64, Relaxed);
         file.write_all_at(bytes, offset)
+    }
+
+    fn append(&self, file: &File, tail: &mut Tail, bytes: &[u8], offset: u64) -> io::Result<()> {
+        METRICS.log_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        tail.append(file, bytes, offset)
     }
 
     fn sync_data(&self, file: &File) -> io::Result<()> {

@@ -25,6 +25,7 @@ mod error;
 mod options;
 mod segment;
 mod split;
+mod tail;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ use std::path::{Path, PathBuf};
 
 use raft::eraftpb::{Entry, HardState};
 
-use disk::{Disk, Files};
+use disk::{Disk, Files, Tail};
 pub use error::LogError;
 pub use options::LogOptions;
 use record::{Batch, COMMIT_BYTES, HARD_STATE_BYTES, HEADER_BYTES, Header, MARKER_BYTES, Marker};
@@ -115,6 +116,7 @@ pub struct Room {
 #[derive(Debug)]
 struct Live<F> {
     file: F,
+    tail: Tail,
     path: PathBuf,
     end: End,
 }
@@ -225,7 +227,7 @@ impl<D: Disk> Log<D> {
 
         let end = End { header, offset: head.len(), chain, next_batch: 2, cut_bytes: 0 };
         let mut log = Self {
-            live: Live { file, path: segment::live_path(dir, 1), end },
+            live: Live { file, tail: Tail::default(), path: segment::live_path(dir, 1), end },
             spans: vec![Span { sequence: 1, last_index: 0 }],
             terms: Terms::after(marker),
             disk,
@@ -275,7 +277,7 @@ impl<D: Disk> Log<D> {
             disk,
             dir: dir.to_path_buf(),
             options,
-            live: Live { file, path, end },
+            live: Live { file, tail: Tail::default(), path, end },
             spans,
             spares,
             making: None,

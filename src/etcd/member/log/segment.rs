@@ -6,8 +6,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::LogError;
 use super::disk::Disk;
+use super::{Live, LogError};
 
 /// How much a spare is filled with at a time.
 const PIECE_BYTES: usize = 64 << 10;
@@ -158,7 +158,8 @@ pub(super) fn start<D: Disk>(
 ) -> Result<D::File, LogError> {
     let live = live_path(dir, sequence);
     let file = open(disk, spare)?;
-    write_and_sync(disk, &file, spare, head, 0)?;
+    disk.write(&file, head, 0).map_err(failed("write", spare))?;
+    disk.sync_data(&file).map_err(failed("sync", spare))?;
     rename(disk, spare, &live)?;
     sync_dir(disk, dir)?;
     Ok(file)
@@ -169,15 +170,10 @@ pub(super) fn open<D: Disk>(disk: &D, path: &Path) -> Result<D::File, LogError> 
     disk.open(path).map_err(failed("open", path))
 }
 
-/// Writes `bytes` at `offset` and waits until they are on the disk.
-pub(super) fn write_and_sync<D: Disk>(
-    disk: &D,
-    file: &D::File,
-    path: &Path,
-    bytes: &[u8],
-    offset: u64,
-) -> Result<(), LogError> {
-    disk.write(file, bytes, offset).map_err(failed("write", path))?;
+/// Writes `bytes` at the end of the live segment and waits until they are on the disk.
+pub(super) fn append<D: Disk>(disk: &D, live: &mut Live<D::File>, bytes: &[u8]) -> Result<(), LogError> {
+    let Live { file, tail, path, end } = live;
+    disk.append(file, tail, bytes, end.offset as u64).map_err(failed("write", path))?;
     // The size never changes, so data is all there is to sync.
     disk.sync_data(file).map_err(failed("sync", path))
 }

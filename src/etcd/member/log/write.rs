@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use raft::eraftpb::Entry;
 
-use super::disk::Disk;
+use super::disk::{Disk, Tail};
 use super::record::{Batch, HEADER_BYTES, Header, Marker, entry_bytes};
 use super::recover::{End, Recovery, Refused, Replayed, Span, note_entries};
 use super::segment::Making;
@@ -121,13 +121,7 @@ impl<D: Disk> Log<D> {
             batch.entry(entry);
         }
         let chain = batch.commit(end.header.salt, end.next_batch, end.offset);
-        segment::write_and_sync(
-            &self.disk,
-            &self.live.file,
-            &self.live.path,
-            &self.batch,
-            end.offset as u64,
-        )?;
+        segment::append(&self.disk, &mut self.live, &self.batch)?;
 
         let offset = end.offset + self.batch.len();
         self.live.end = End { offset, chain, next_batch: end.next_batch + 1, ..end };
@@ -156,6 +150,7 @@ impl<D: Disk> Log<D> {
         self.spans.push(Span { sequence: header.sequence, last_index: 0 });
         self.live = Live {
             file,
+            tail: Tail::default(),
             path: segment::live_path(&self.dir, header.sequence),
             end: End { header, offset: HEADER_BYTES, chain: header.chain(), ..before },
         };

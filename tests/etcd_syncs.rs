@@ -1,0 +1,77 @@
+//! What the kernel sees of a write: it goes into the log, the log is synced once, and then the client
+//! is answered.
+
+#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+
+mod etcd;
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use etcd::{Member, proa, wait_for};
+use proa_test_ports::free_url;
+
+const PUTS: usize = 100;
+
+/// Ends the member, and strace with it.
+struct Traced(std::process::Child);
+
+impl Drop for Traced {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Nothing if the put was not taken.
+fn put(url: &str) -> Option<()> {
+    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).ok()?;
+    let body = r#"{"key":"YQ==","value":"Yg=="}"#;
+    let request = format!("POST /v3/kv/put HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    answer.contains(" 200 OK").then_some(())
+}
+
+/// A line of strace as a letter: a write to the log, the end of its sync, an answer.
+fn letter(line: &str) -> Option<char> {
+    let is_log = line.contains(".wal>");
+    if line.contains("pwrite64(") && is_log {
+        Some('w')
+    } else if line.contains("fdatasync") && (is_log || line.contains("resumed")) && line.ends_with("= 0") {
+        Some('s')
+    } else {
+        line.contains(" 200 OK").then_some('a')
+    }
+}
+
+#[test]
+fn each_put_of_one_client_is_synced_once_before_it_is_answered() {
+    let (folder, peer) = (tempfile::tempdir().unwrap(), free_url());
+    let member = Member::new(folder.path(), "a", &peer, &format!("a={peer}"), &[]);
+    let calls = folder.path().join("calls");
+    // With `-D` the child is the member itself.
+    let strace = Command::new("strace")
+        .args(["-D", "-f", "-y", "-e", "trace=pwrite64,fdatasync,writev,sendto", "-o"])
+        .args([&calls, &proa()])
+        .arg("etcd")
+        .args(member.args())
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    let _traced = Traced(strace.expect("strace, which `make setup` installs"));
+    // The member's own writes come with the first ones.
+    for _ in 0..5 {
+        wait_for("a member that takes writes", || put(&member.client_url));
+    }
+    for _ in 0..PUTS {
+        put(&member.client_url).unwrap();
+    }
+    let seen = wait_for("all answers in the trace", || {
+        let seen: String = std::fs::read_to_string(&calls).unwrap().lines().filter_map(letter).collect();
+        (seen.matches('a').count() >= 5 + PUTS).then_some(seen)
+    });
+    assert!(seen.contains(&"wsa".repeat(PUTS)), "{seen}");
+}
