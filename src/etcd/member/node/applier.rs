@@ -285,10 +285,7 @@ impl<S: Storage> Applier<S> {
             }
         }
         // Whoever wakes up wants the lock for its next request.
-        for (waiter, reply) in answers {
-            // It may have given up meanwhile.
-            let _ = waiter.send(reply);
-        }
+        self.shared.courier.send(answers);
         for (done, outcome) in work.changes {
             let members = || lock(&self.shared.members).clone();
             done(outcome.map(|member| MembersChanged { member, members: members() }));

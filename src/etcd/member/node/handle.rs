@@ -118,6 +118,13 @@ impl Node {
         answer
     }
 
+    /// Answers reach the tasks of a runtime sooner while it runs this. Run it at most once.
+    pub async fn bring_answers(self) {
+        if let Err(error) = self.shared.courier.run().await {
+            tracing::debug!("answers go without a courier: {error}");
+        }
+    }
+
     /// Waits until everything that was acknowledged by any member when this
     /// was called is in [`Node::view`].
     ///

@@ -33,6 +33,7 @@ mod assemble;
 mod boot;
 mod changes;
 mod core;
+mod courier;
 mod early;
 mod entry;
 mod error;

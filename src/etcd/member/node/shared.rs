@@ -14,6 +14,7 @@ use proa_etcd_store::{Machine, Reply};
 use tokio::sync::{oneshot, watch};
 
 use super::changes::ChangeDone;
+use super::courier::Courier;
 use super::pace::Pace;
 use super::types::{Answerer, AuthStamp, EventSink, MemberChange, ReadView, Status, TokenSink, V2Sink};
 use crate::peer::{Incoming, Peers};
@@ -58,6 +59,7 @@ pub(super) struct Shared {
     pub(super) core: Sender<ToCore>,
     /// Clients of this member that wait for a proposal.
     pub(super) waiters: Mutex<HashMap<u64, Waiter<Reply>>>,
+    pub(super) courier: Courier<Result<Reply, EtcdError>>,
     /// Questions this member asked the leader.
     pub(super) asked: Mutex<HashMap<u64, oneshot::Sender<Result<Bytes, EtcdError>>>>,
     pub(super) next_id: AtomicU64,
@@ -101,8 +103,11 @@ pub(super) struct ViewCell {
 
 impl ViewCell {
     pub(super) fn set(&self, view: Option<Arc<ReadView>>) {
-        *lock(&self.view) = view;
-        self.is_there.notify_all();
+        let before = std::mem::replace(&mut *lock(&self.view), view);
+        // It is a system call, and nobody waits while there is one.
+        if before.is_none() {
+            self.is_there.notify_all();
+        }
     }
 
     /// Whether a snapshot is replacing the database.
