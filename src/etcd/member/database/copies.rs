@@ -84,6 +84,8 @@ impl Copies {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let part = next.as_mut()?;
         if part.len() + size > self.part_bytes {
+            // Of a page that is written in part, the kernel would read the rest from the disk.
+            part.resize(self.part_bytes, 0);
             if let Err(error) = self.write(part) {
                 *next = None;
                 self.give_up();
@@ -111,7 +113,10 @@ impl Copies {
             }
         };
         let number = self.begun.fetch_add(1, Ordering::SeqCst);
-        file.write_all_at(part, number % self.room * self.part_bytes as u64)?;
+        let offset = number % self.room * self.part_bytes as u64;
+        file.write_all_at(part, offset)?;
+        // Else the kernel gathers half a minute of parts, and the log's sync waits behind them all.
+        Files.begin_to_sync(file, offset, self.part_bytes as u64);
         self.written.store(number + 1, Ordering::Release);
         Ok(())
     }

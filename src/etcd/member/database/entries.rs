@@ -91,7 +91,8 @@ impl Entries {
     pub fn put(&self, known: Known<'_>, is_wanted: impl FnOnce(bool) -> bool) {
         let subject = known.subject();
         let (mut shard, hash) = self.shard(subject);
-        let (young, old) = (shard.young.find(hash, subject), shard.old.find(hash, subject));
+        let young = shard.young.find(hash, subject);
+        let old = if young.is_none() { shard.old.find(hash, subject) } else { None };
         if !is_wanted(young.or(old).is_some()) {
             return;
         }

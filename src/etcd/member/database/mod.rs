@@ -35,6 +35,7 @@ mod view;
 mod tests;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -70,6 +71,8 @@ struct Open {
     path: PathBuf,
     options: DatabaseOptions,
     newest: Newest,
+    /// The size of a write buffer at present.
+    buffer_bytes: AtomicU64,
     /// Held while writing, and while a view is taken: so a view has a write in the
     /// database and in what is known of it, or in neither.
     writing: Mutex<()>,
@@ -92,8 +95,7 @@ impl Database {
     /// [`DatabaseError::Open`]: damaged, or open elsewhere. [`DatabaseError::Io`].
     pub fn open(path: &Path, options: DatabaseOptions) -> Result<Self, DatabaseError> {
         replace::finish(path)?;
-        // Unknown is little.
-        let free_bytes = path.parent().map_or(0, |folder| Files.available_bytes(folder).unwrap_or(0));
+        let free_bytes = free_bytes(path);
         let db = DB::open(&options.build(free_bytes), path).map_err(|error| DatabaseError::Open {
             path: path.to_path_buf(),
             message: error.into_string(),
@@ -165,6 +167,7 @@ impl Database {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.open.survive("flush", self.open.db.flush_opt(&options));
+        self.open.fit_buffers();
         durable
     }
 
@@ -224,7 +227,12 @@ impl Database {
     }
 }
 
-/// The same for RocksDB.
+/// Of the disk that has the database in the folder `path`; unknown is little.
+fn free_bytes(path: &Path) -> u64 {
+    path.parent().map_or(0, |folder| Files.available_bytes(folder).unwrap_or(0))
+}
+
+/// These writes as RocksDB takes them.
 ///
 /// Events of the v2 tree go from the oldest on, so those that go together are one range. Files
 /// with many single deletions are merged at once, and each merge writes the nodes anew.
@@ -253,7 +261,17 @@ impl std::fmt::Debug for Database {
 impl Open {
     fn new(db: DB, path: &Path, options: DatabaseOptions, copies: Copies) -> Self {
         let newest = Newest::new(&options, copies);
-        Self { db, path: path.to_path_buf(), options, newest, writing: Mutex::default() }
+        let buffer_bytes = AtomicU64::new(options.write_buffer_bytes as u64);
+        Self { db, path: path.to_path_buf(), options, newest, buffer_bytes, writing: Mutex::default() }
+    }
+
+    /// Has the buffers follow the size of the store.
+    fn fit_buffers(&self) {
+        let buffers = self.options.buffers(self.size().in_use_bytes, free_bytes(&self.path));
+        let is_new = self.buffer_bytes.swap(buffers.bytes, Ordering::Relaxed) != buffers.bytes;
+        if is_new && let Err(error) = buffers.set(&self.db) {
+            tracing::warn!("cannot change the buffers of the database {}: {error}", self.path.display());
+        }
     }
 
     fn writing(&self) -> MutexGuard<'_, ()> {

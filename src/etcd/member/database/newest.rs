@@ -4,9 +4,7 @@
 //! so does each read of one key. RocksDB finds it with an iterator that asks all files for
 //! each key. A write needs no value: the heads of all keys take little, and etcd has
 //! as much in memory of each key. Whole records are kept of keys that are read, and unless there are
-//! few, [`Copies`] of all lie in a file. The nodes of the v2 tree have one version each, and are kept
-//! whole from their writing on: a write of one reads all of the last one, and etcd has the whole
-//! tree in memory.
+//! few, [`Copies`] of all lie in a file. A node of the v2 tree is a key with one version and an empty head.
 //!
 //! An entry holds for all views that are not older than what it was taken from:
 //! each write has a number, an entry and a view have that of the last write before
@@ -32,19 +30,35 @@ const NAMES_SHARE: usize = 8;
 /// Fewer bytes of records need no copies: they are soon read into memory.
 const FEW_BYTES: u64 = 4 << 20;
 
+/// If memory has no room for all records, one of so many that are read from their copies stays there. A key
+/// that is read often is soon among them, and those that are read once push few others out.
+const KEPT_ONE_OF: u64 = 16;
+
+/// How many records there are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Amount {
+    /// None needs a copy.
+    Few,
+    /// Memory has room for all, so those that are there need no copy.
+    Fitting,
+    /// What is in memory may soon be pushed out, so each needs a copy.
+    Many,
+}
+
 /// What is known of the newest versions.
 pub(super) struct Newest {
     /// Of any key, without its value, then the [`Place`] of its copy if there is one.
     heads: Entries,
     /// Of those that were read.
     whole: Entries,
-    /// Of any key, once more than `few_bytes` have come.
+    /// Of any key, as the [`Amount`] says.
     copies: Copies,
     /// Bytes of the records that came while no head of their key was known.
     come_bytes: AtomicU64,
-    few_bytes: u64,
-    /// Nodes of the v2 tree.
-    nodes: Entries,
+    /// So many of them stay in `whole`, of which one half is forgotten at a time.
+    fitting_bytes: u64,
+    /// Reads of copies so far.
+    copies_read: AtomicU64,
     /// Of which keys there may be one.
     pub names: Names,
     /// The write that is under way, or was last.
@@ -59,8 +73,8 @@ impl Newest {
             whole: Entries::new(options.newest_bytes),
             copies,
             come_bytes: AtomicU64::new(0),
-            few_bytes: FEW_BYTES.min(options.newest_bytes as u64),
-            nodes: Entries::new(options.nodes_bytes),
+            fitting_bytes: options.newest_bytes as u64 / 2,
+            copies_read: AtomicU64::new(0),
             names: Names::new(options.heads_bytes / NAMES_SHARE),
             write: AtomicU64::new(0),
         }
@@ -76,35 +90,43 @@ impl Newest {
     pub fn get(&self, subject: &[u8], seen: u64, is_whole: bool) -> Option<Entry> {
         let read =
             |known: Known<'_>| (known.write <= seen).then(|| (known.key.to_vec(), known.record.to_vec()));
-        match (is_version(subject), is_whole) {
-            (true, true) => self.whole.get(subject, read).flatten().or_else(|| self.copy(subject, seen)),
-            (true, false) => {
-                let (key, mut head) = self.heads.get(subject, read).flatten()?;
-                head.truncate(without_value(&head).len());
-                Some((key, head))
-            }
-            (false, _) => self.nodes.get(subject, read).flatten(),
+        if is_whole {
+            return self.whole.get(subject, read).flatten().or_else(|| self.copy(subject, seen));
         }
+        let (key, mut head) = self.heads.get(subject, read).flatten()?;
+        head.truncate(head_of(&key, &head).len());
+        Some((key, head))
     }
 
-    /// The same, whole, from its copy. The next time it is in memory.
+    /// The same, whole, from its copy.
     fn copy(&self, subject: &[u8], seen: u64) -> Option<Entry> {
         let read = |known: Known<'_>| {
-            let place = known.record[without_value(known.record).len()..].try_into().ok()?;
+            let place = known.record[head_of(known.key, known.record).len()..].try_into().ok()?;
             (known.write <= seen).then(|| (known.key.to_vec(), Place::from_bytes(place)))
         };
         let (key, place) = self.heads.get(subject, read).flatten()?;
         let record = self.copies.read(place)?;
-        self.whole.put(Known { key: &key, record: &record, write: seen }, |_| self.last_write() == seen);
+        if self.amount() != Amount::Many
+            || self.copies_read.fetch_add(1, Ordering::Relaxed).is_multiple_of(KEPT_ONE_OF)
+        {
+            self.whole.put(Known { key: &key, record: &record, write: seen }, |_| self.last_write() == seen);
+        }
         Some((key, record))
     }
 
-    /// What `heads` has of a record. It is copied if that `is_wanted` and there are many.
-    fn head_of(&self, record: &[u8], is_wanted: bool) -> Vec<u8> {
-        let head = without_value(record);
-        let is_much = self.come_bytes.load(Ordering::Relaxed) > self.few_bytes;
-        let has_value = head.len() < record.len();
-        let place = if is_wanted && is_much && has_value { self.copies.add(record) } else { None };
+    fn amount(&self) -> Amount {
+        match self.come_bytes.load(Ordering::Relaxed) {
+            bytes if bytes > self.fitting_bytes => Amount::Many,
+            bytes if bytes > FEW_BYTES => Amount::Fitting,
+            _ => Amount::Few,
+        }
+    }
+
+    /// What `heads` has of a record. It is copied if that `is_wanted`, unless there are few.
+    fn head_and_place(&self, key: &[u8], record: &[u8], is_wanted: bool) -> Vec<u8> {
+        let head = head_of(key, record);
+        let is_copied = is_wanted && self.amount() != Amount::Few && head.len() < record.len();
+        let place = if is_copied { self.copies.add(record) } else { None };
         [head, place.map(Place::to_bytes).as_ref().map_or(&[], |place| &place[..])].concat()
     }
 
@@ -117,14 +139,7 @@ impl Newest {
     pub fn found(&self, (key, record): &Entry, seen: u64, is_whole: bool) {
         // Asked under the lock: who writes counts first and comes here afterwards.
         let is_newest = || self.last_write() == seen;
-        let is_short = record.len() <= MAX_RECORD_BYTES;
-        if !is_version(key) {
-            if is_short {
-                self.nodes.put(Known { key, record, write: seen }, |_| is_newest());
-            }
-            return;
-        }
-        let head = self.head_of(record, is_whole && is_newest());
+        let head = self.head_and_place(key, record, is_whole && is_newest());
         self.heads.put(Known { key, record: &head, write: seen }, |is_known| {
             let is_newest = is_newest();
             if is_newest && !is_known {
@@ -132,7 +147,7 @@ impl Newest {
             }
             is_newest
         });
-        if is_whole && is_short {
+        if is_whole && record.len() <= MAX_RECORD_BYTES {
             self.whole.put(Known { key, record, write: seen }, |_| is_newest());
         }
     }
@@ -147,26 +162,13 @@ impl Newest {
     pub fn written(&self, writes: &Writes, number: u64) {
         let written = |[from, end]: [&[u8]; 2]| writes.puts.range(from.to_vec()..end.to_vec());
         let mut last: &[u8] = &[];
-        for (key, record) in written(VERSIONS) {
+        for (key, record) in written(VERSIONS).chain(written(NODES)) {
             match record {
                 // The newest of a key comes first.
                 Some(_) if subject_of(key) == last => {}
                 Some(record) => {
                     last = subject_of(key);
-                    // Who read the last one will read this.
-                    let mut is_read = false;
-                    follow(&self.whole, Known { key, record, write: number }, |is_known| {
-                        is_read = is_known;
-                        is_known
-                    });
-                    let head = self.head_of(record, !is_read);
-                    self.heads.put(Known { key, record: &head, write: number }, |is_known| {
-                        if !is_known {
-                            self.names.add(last);
-                            self.came(record);
-                        }
-                        true
-                    });
+                    self.follow(Known { key, record, write: number });
                 }
                 None => {
                     let is_it = |known: Known<'_>| known.key == key;
@@ -175,22 +177,38 @@ impl Newest {
                 }
             }
         }
-        for (key, record) in written(NODES) {
-            match record {
-                Some(record) => follow(&self.nodes, Known { key, record, write: number }, |_| true),
-                None => self.nodes.remove(key, |_| true),
-            }
+    }
+
+    /// Puts what was written in place of what is known of its key.
+    fn follow(&self, known: Known<'_>) {
+        let Known { key, record, .. } = known;
+        let is_many = self.amount() == Amount::Many;
+        let mut is_kept = false;
+        if record.len() <= MAX_RECORD_BYTES {
+            self.whole.put(known, |is_known| {
+                // Who read the last one will read this, and the next write of a node reads it.
+                is_kept = is_known || !(is_version(key) || is_many);
+                is_kept
+            });
+        } else {
+            self.whole.remove(subject_of(key), |_| true);
         }
+        let head = self.head_and_place(key, record, is_many || !is_kept);
+        self.heads.put(Known { record: &head, ..known }, |is_known| {
+            if !is_known {
+                self.came(record);
+                if is_version(key) {
+                    self.names.add(subject_of(key));
+                }
+            }
+            true
+        });
     }
 }
 
-/// Puts what was written into `entries`, if it is short enough to be there.
-fn follow(entries: &Entries, known: Known<'_>, is_wanted: impl FnOnce(bool) -> bool) {
-    if known.record.len() <= MAX_RECORD_BYTES {
-        entries.put(known, is_wanted);
-    } else {
-        entries.remove(subject_of(known.key), |_| true);
-    }
+/// What a record says beside its value.
+fn head_of<'a>(key: &[u8], record: &'a [u8]) -> &'a [u8] {
+    if is_version(key) { without_value(record) } else { &[] }
 }
 
 #[cfg(test)]
@@ -204,11 +222,9 @@ mod tests {
         [&[b'K', key, 0, 1][..], &(!revision).to_be_bytes(), &[0xFF; 4], &[0]].concat()
     }
 
-    /// With so many bytes for what is whole, and for each of the others.
-    fn newest(newest_bytes: usize, others: usize, copies: Copies) -> Newest {
-        let [heads_bytes, nodes_bytes] = [others; 2];
-        let options =
-            DatabaseOptions { heads_bytes, newest_bytes, nodes_bytes, ..DatabaseOptions::default() };
+    /// With so many bytes for what is whole, and for heads.
+    fn newest(newest_bytes: usize, heads_bytes: usize, copies: Copies) -> Newest {
+        let options = DatabaseOptions { heads_bytes, newest_bytes, ..DatabaseOptions::default() };
         Newest::new(&options, copies)
     }
 
@@ -319,6 +335,36 @@ mod tests {
         let count = (0..100).filter(|key| known(*key) == Some((version(*key, 7), vec![*key; 20]))).count();
         assert!((90..100).contains(&count), "{count}");
         assert_eq!(cache.get(&version(5, 7)[..4], number, false), Some((version(5, 7), vec![5; 3])));
+    }
+
+    /// A key that was read is in memory when it is written next, and not for long.
+    #[test]
+    fn keys_and_nodes_that_memory_has_lost_are_read_from_their_copies() {
+        let node: fn(u8, u64) -> Vec<u8> = |key, _| [&b"Vn\0\x01/"[..], &[key]].concat();
+        for stored in [version, node] {
+            let folder = tempfile::tempdir().expect("a folder for temporary files");
+            let cache = newest(16 << 10, 1 << 20, Copies::in_parts(folder.path(), 1 << 20, 300));
+            let entry = |key, revision: u8| {
+                (stored(key, revision.into()), [vec![revision; 3], vec![key; 200]].concat())
+            };
+            let write =
+                |key, record| cache.written(&Writes { puts: [(key, record)].into() }, cache.begin_write());
+            for (key, record) in (0..=250).map(|key| entry(key, 1)) {
+                write(key, Some(record));
+            }
+            for key in 0..=250 {
+                cache.found(&entry(key, 1), cache.last_write(), true);
+                let (key, record) = entry(key, 2);
+                write(key, Some(record));
+            }
+            for want in (0..250).map(|key| entry(key, 2)) {
+                let known = |seen| cache.get(subject_of(&want.0), seen, true);
+                assert_eq!(known(cache.last_write()).as_ref(), Some(&want));
+                assert_eq!(known(251), None, "an older view has another one");
+                write(want.0.clone(), None);
+                assert_eq!(known(cache.last_write()), None);
+            }
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use rocksdb::{
-    BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, LogLevel, Options,
+    BlockBasedOptions, BlockBasedTablePinningTier, Cache, DB, DBCompressionType, LogLevel, Options,
     SliceTransform,
 };
 
@@ -18,6 +18,8 @@ pub struct DatabaseOptions {
     /// buffers exist, one being filled and one being written out; while the
     /// disk is slow up to four, so that writing need not wait for it.
     pub write_buffer_bytes: usize,
+    /// What they grow to in a large store.
+    pub most_write_buffer_bytes: usize,
     /// Bytes of blocks, indexes and filters kept in memory. The indexes and filters of open
     /// files are there in any case: 20 to 40 MiB for each GiB of data.
     pub block_cache_bytes: usize,
@@ -29,10 +31,34 @@ pub struct DatabaseOptions {
     /// Bytes of the file with copies of newest versions; a read of one that is not in memory need
     /// not ask RocksDB.
     pub copies_bytes: u64,
-    /// Bytes of nodes of the v2 tree; the next read or write of one need not ask RocksDB.
-    pub nodes_bytes: usize,
     /// File descriptors that RocksDB keeps open, at least 16.
     pub max_open_files: u16,
+}
+
+/// How writes gather before they are merged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Buffers {
+    /// The size of each.
+    pub bytes: u64,
+    /// With so many flushed ones writes become slower.
+    slow_at: i32,
+}
+
+impl Buffers {
+    fn stop_at(self) -> i32 {
+        2 * self.slow_at
+    }
+
+    /// Tells a database that is open.
+    pub fn set(self, db: &DB) -> Result<(), rocksdb::Error> {
+        let level_bytes = LEVEL_BYTES.max(self.bytes * FILES_BEFORE_MERGE as u64);
+        db.set_options(&[
+            ("max_bytes_for_level_base", &level_bytes.to_string()),
+            ("write_buffer_size", &self.bytes.to_string()),
+            ("level0_slowdown_writes_trigger", &self.slow_at.to_string()),
+            ("level0_stop_writes_trigger", &self.stop_at().to_string()),
+        ])
+    }
 }
 
 /// The part of a write buffer that says which keys are not in it.
@@ -40,6 +66,11 @@ const BUFFER_FILTER_PART: f64 = 0.05;
 /// Flushed buffers that are merged together: each time, all that lies below them is
 /// written anew. A read asks the filter of each of them.
 const FILES_BEFORE_MERGE: i32 = 8;
+/// RocksDB's own size of the first level. Flushed buffers that have as much are merged, however few they are.
+const LEVEL_BYTES: u64 = 256 << 20;
+/// The part of a store that a buffer grows to. A merge writes old data anew for each new byte, and the more,
+/// the smaller its buffers are beside the store.
+const BUFFER_SHARE: u64 = 32;
 /// With so many flushed buffers writes become slower, and with twice as many they wait. If clients take all
 /// processors, merges are far behind, and whoever waits for them waits for too long. A write asks none of
 /// these files if memory tells what it needs, and a merge of more takes less for each.
@@ -62,24 +93,23 @@ const DELETIONS: usize = 512;
 
 impl Default for DatabaseOptions {
     /// 2 × 8 MiB of buffers, seldom 4, 10 MiB of blocks and 8 of newest versions: 34 to
-    /// 50 MiB of a machine that has 256 for everything, and 4 more if the v2 API is used.
+    /// 50 MiB of a machine that has 256 for everything.
     fn default() -> Self {
         Self {
             write_buffer_bytes: 8 << 20,
+            most_write_buffer_bytes: 8 << 20,
             block_cache_bytes: 10 << 20,
             heads_bytes: 4 << 20,
             newest_bytes: 4 << 20,
             copies_bytes: 0,
-            nodes_bytes: 4 << 20,
             max_open_files: 256,
         }
     }
 }
 
-/// The part of the memory that heads may take, and nodes of the v2 tree as much. They take no
-/// more than the keys that there are need.
+/// The part of the memory that heads may take. They take no more than the keys that there are need.
 const KEYS_SHARE: u64 = 32;
-/// The part of the memory that each of the caches of blocks and of versions may take.
+/// The part of the memory that each of the caches of blocks and of versions may take, and a write buffer.
 const CACHES_SHARE: u64 = 64;
 /// The part of the memory that the copies may be as long as: the kernel should have room for all.
 const COPIES_SHARE: u64 = 8;
@@ -102,9 +132,9 @@ impl DatabaseOptions {
         let least = Self::default();
         Self {
             heads_bytes: least.heads_bytes.max(share_of_keys),
-            nodes_bytes: least.nodes_bytes.max(share_of_keys),
             block_cache_bytes: least.block_cache_bytes.max(share),
             newest_bytes: least.newest_bytes.max(share),
+            most_write_buffer_bytes: share,
             copies_bytes: bytes / COPIES_SHARE,
             ..least
         }
@@ -113,9 +143,9 @@ impl DatabaseOptions {
     /// For a disk with so much free space.
     pub(super) fn build(&self, free_bytes: u64) -> Options {
         let mut options = self.build_for_new_files();
-        let waiting = self.files_before_waiting(free_bytes);
-        options.set_level_zero_slowdown_writes_trigger(waiting);
-        options.set_level_zero_stop_writes_trigger(2 * waiting);
+        let buffers = self.buffers(0, free_bytes);
+        options.set_level_zero_slowdown_writes_trigger(buffers.slow_at);
+        options.set_level_zero_stop_writes_trigger(buffers.stop_at());
         // Deleted data is at the bottom and its deletions are above: files that
         // are mostly deletions are merged downwards without waiting for more.
         options.add_compact_on_deletion_collector_factory(DELETIONS_OF, DELETIONS, 0.5);
@@ -128,12 +158,19 @@ impl DatabaseOptions {
         Copies::new(folder, self.copies_bytes.min(free_bytes / COPIES_DISK_SHARE))
     }
 
-    fn files_before_waiting(&self, free_bytes: u64) -> i32 {
-        let files = free_bytes / WAITING_SHARE / self.write_buffer_bytes.max(1) as u64;
-        files.clamp(*FILES_BEFORE_WAITING.start(), *FILES_BEFORE_WAITING.end()) as i32
+    /// For a store of this size, on a disk with so much free space.
+    pub(super) fn buffers(&self, store_bytes: u64, free_bytes: u64) -> Buffers {
+        let (fewest, most) = FILES_BEFORE_WAITING.into_inner();
+        let least_bytes = self.write_buffer_bytes.max(1) as u64;
+        let waiting_bytes = (free_bytes / WAITING_SHARE).min(most * least_bytes);
+        let wanted =
+            (store_bytes / BUFFER_SHARE).min(self.most_write_buffer_bytes as u64).min(waiting_bytes / fewest);
+        // In steps, for RocksDB writes a file at each change.
+        let bytes = (wanted / least_bytes).max(1) * least_bytes;
+        Buffers { bytes, slow_at: (waiting_bytes / bytes).max(fewest) as i32 }
     }
 
-    /// The same for files that hold no deletions, where nobody needs to count them.
+    /// As [`Self::build`] for files that hold no deletions, where nobody needs to count them.
     pub(super) fn build_for_new_files(&self) -> Options {
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -226,12 +263,12 @@ mod tests {
     #[test]
     fn caches_grow_with_the_memory() {
         #[rustfmt::skip]
-        let cases = [("unknown", 0, [10, 4, 4, 4]), ("small", 256, [10, 4, 8, 8]), ("one GiB", 1 << 10, [16, 16, 32, 32]), ("large", 1 << 20, [64, 64, 32 << 10, 32 << 10])];
+        let cases = [("unknown", 0, [10, 4, 4]), ("small", 256, [10, 4, 8]), ("one GiB", 1 << 10, [16, 16, 32]), ("large", 1 << 20, [64, 64, 32 << 10])];
         for (name, mib, want) in cases {
-            let DatabaseOptions { block_cache_bytes, newest_bytes, heads_bytes, nodes_bytes, .. } =
+            let DatabaseOptions { block_cache_bytes, newest_bytes, heads_bytes, .. } =
                 DatabaseOptions::of_memory(mib << 20);
             assert_eq!(
-                [block_cache_bytes, newest_bytes, heads_bytes, nodes_bytes].map(|bytes| bytes >> 20),
+                [block_cache_bytes, newest_bytes, heads_bytes].map(|bytes| bytes >> 20),
                 want,
                 "{name}"
             );
@@ -240,8 +277,26 @@ mod tests {
 
     #[test]
     fn files_that_wait_for_their_merge_leave_room_on_the_disk() {
-        let files = |free_mib: u64| DatabaseOptions::default().files_before_waiting(free_mib << 20);
+        let files = |free_mib: u64| DatabaseOptions::default().buffers(0, free_mib << 20).slow_at;
         assert_eq!([0, 1 << 10, 8 << 10, 1 << 20].map(files), [20, 20, 64, 256]);
+    }
+
+    #[test]
+    fn buffers_grow_with_the_store_if_memory_and_disk_have_room() {
+        // In MiB: memory, store, free space, a buffer.
+        #[rustfmt::skip]
+        let cases = [
+            ("a small store",   8192, 500,  99_000, 8,  256),
+            ("a larger one",    8192, 600,  99_000, 16, 128),
+            ("a large one",     8192, 8000, 99_000, 64, 32),
+            ("little memory",   512,  8000, 99_000, 8,  256),
+            ("a small disk",    8192, 8000, 6000,   16, 23),
+            ("a full disk",     8192, 8000, 0,      8,  20),
+        ];
+        for (name, memory, store, free, mib, slow_at) in cases {
+            let buffers = DatabaseOptions::of_memory(memory << 20).buffers(store << 20, free << 20);
+            assert_eq!(buffers, Buffers { bytes: mib << 20, slow_at }, "{name}");
+        }
     }
 
     #[test]

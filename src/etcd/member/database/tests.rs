@@ -277,6 +277,29 @@ fn puts() -> impl Strategy<Value = Puts> {
 }
 
 #[test]
+fn a_store_that_has_grown_has_larger_buffers_and_opens_again() {
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("db");
+    let [write_buffer_bytes, most_write_buffer_bytes] = [64 << 10, 128 << 10];
+    let options =
+        DatabaseOptions { write_buffer_bytes, most_write_buffer_bytes, ..DatabaseOptions::default() };
+    let database = Database::open(&path, options).unwrap();
+    // RocksDB writes down what it goes by.
+    let has_grown = || {
+        let mut texts =
+            fs::read_dir(&path).unwrap().filter_map(|file| fs::read_to_string(file.ok()?.path()).ok());
+        texts.any(|text| text.contains(" write_buffer_size=131072\n"))
+    };
+    for (key, mib, want) in [(b"a", 1, false), (b"b", 5, true)] {
+        database.write(&writes(&[(key, Some(&vec![7; mib << 20]))]));
+        database.flush(APPLIED);
+        assert_eq!(has_grown(), want, "after {mib} MiB");
+    }
+    database.close().unwrap();
+    assert_eq!(all(&opened(&path).snapshot()).len(), 2);
+}
+
+#[test]
 fn a_store_that_memory_has_no_room_for_reads_like_any_other() {
     let dir = tempdir().unwrap();
     let options = DatabaseOptions { newest_bytes: 0, copies_bytes: 1 << 20, ..DatabaseOptions::default() };
