@@ -12,9 +12,9 @@ use prost::Message as _;
 /// An event of a 32-byte key whose old and new values have 100 bytes takes
 /// about 260: this is a million of them, where etcd keeps a thousand.
 pub const HISTORY_BYTES: u64 = 256 << 20;
-/// Events dropped at once when there are too many: the cost of looking for
-/// the oldest is then shared by as many changes.
-const DROPPED_AT_ONCE: usize = 64;
+/// The part of these that is made free at once: the cost of looking for the oldest, and of the
+/// mark that they leave in the database, is then shared by many changes.
+const DROPPED_SHARE: u64 = 512;
 
 /// What somebody waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,12 +133,16 @@ pub(super) fn bound(view: &dyn View, writes: &mut Writes, head: &mut Head, most_
     let overlay = Overlay { base: view, writes };
     // The newest always stays.
     let end = keys::event(head.index);
-    let oldest: Vec<_> = overlay.scan(&keys::event(head.floor), &end).take(DROPPED_AT_ONCE).collect();
-    for (key, stored) in oldest {
+    let mut oldest = Vec::new();
+    for (key, stored) in overlay.scan(&keys::event(head.floor), &end) {
         head.floor = keys::split_event(&key).expect(READABLE) + 1;
         head.history_bytes -= (key.len() + stored.len()) as u64;
-        writes.delete(key);
+        oldest.push(key);
+        if head.history_bytes <= most_bytes - most_bytes / DROPPED_SHARE {
+            break;
+        }
     }
+    oldest.into_iter().for_each(|key| writes.delete(key));
 }
 
 #[cfg(test)]
@@ -234,8 +238,27 @@ mod tests {
         bound(&tree.view, &mut writes, &mut tree.head, 1_000);
         tree.view.apply(&writes);
         assert_eq!(stored(&tree), tree.head.history_bytes);
-        assert_eq!((floor, tree.head.floor), (1, 4 + DROPPED_AT_ONCE as u64), "the first event has index 4");
+        let kept = tree.view.scan(b"Vh", b"Vi").count() as u64;
+        assert_eq!((floor, tree.head.floor), (1, 4 + 300 - kept), "the first event has index 4");
+        assert!((900..1_000).contains(&tree.head.history_bytes), "{:?}", tree.head);
         tree.forget();
         assert_eq!((stored(&tree), tree.head.floor), (tree.head.history_bytes, tree.head.index));
+    }
+
+    #[test]
+    fn events_go_by_their_bytes_and_not_by_their_number() {
+        // Of 1000 events with 100 bytes each.
+        for (most_bytes, left) in [(100_000, 1000), (99_999, 998), (51_200, 511), (0, 1)] {
+            let mut writes = Writes::default();
+            (1..=1000).for_each(|index| writes.put(keys::event(index), vec![0; 90]));
+            let mut head = Head { index: 1000, floor: 1, history_bytes: 100_000 };
+            bound(&MemView::default(), &mut writes, &mut head, most_bytes);
+            let kept = writes.puts.values().flatten().count() as u64;
+            assert_eq!(
+                [kept, head.floor, head.history_bytes],
+                [left, 1001 - left, 100 * left],
+                "{most_bytes}"
+            );
+        }
     }
 }
