@@ -172,9 +172,10 @@ prove: build
 	tests/package/typed.sh
 	tests/package/cargo.sh
 
-# The programs that put a load on the store, and the real etcd as they are told of it.
-load: rocksdb
-	$(cargo) build --release --locked -p proa-bench
+# The programs that put a load on the store, and the real etcd as they are told of it. They
+# unwind, so that a failure ends their servers and removes the data.
+load: tools
+	CARGO_PROFILE_RELEASE_PANIC=unwind cargo build --release --locked -p proa-bench
 peers = $$(buildroot/peers.sh | sed 's,\(.*\) \(.*\),etcd-\1=\2/usr/bin/etcd,')
 
 # On a machine that does nothing else, in alternating rounds with the real etcd.

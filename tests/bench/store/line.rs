@@ -3,9 +3,11 @@
 //! What the load takes of the processor the servers do not have, and what waits in it
 //! counts as their delay. So requests go straight to the protocol, and no answer is decoded.
 
+use std::time::Duration;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
-use http::{Request, Uri};
+use http::{HeaderMap, Request, Uri};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,6 +18,9 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const PREFIX_BYTES: usize = 5;
 /// More than an answer of the v2 API has.
 const MOST_HEADERS: usize = 32;
+/// How often a request is made that fills a store, and the pause in between.
+const TRIES: usize = 20;
+const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 async fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).await.expect("a member that listens");
@@ -47,6 +52,20 @@ impl Grpc {
     /// # Panics
     /// If the answer is no success.
     pub async fn call(&self, message: &impl Message) {
+        self.try_call(message).await.unwrap_or_else(|refusal| panic!("{}: {refusal:?}", self.method));
+    }
+
+    /// The same for what is not measured: etcd lets requests time out while millions of keys come.
+    pub async fn insist(&self, message: &impl Message) {
+        for _ in 1..TRIES {
+            let Err(refusal) = self.try_call(message).await else { return };
+            eprintln!("bench: trying again: {}: {refusal:?}", self.method);
+            tokio::time::sleep(TRY_AGAIN).await;
+        }
+        self.call(message).await;
+    }
+
+    async fn try_call(&self, message: &impl Message) -> Result<(), HeaderMap> {
         let mut body = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
         body.put_u8(0);
         body.put_u32(message.encoded_len() as u32);
@@ -66,11 +85,7 @@ impl Grpc {
         }
         // A refusal has no body, and its status is where the headers are.
         let trailers = body.trailers().await.expect("a whole answer").unwrap_or(head.headers);
-        assert_eq!(
-            trailers.get("grpc-status").map(|status| status.as_bytes()),
-            Some(&b"0"[..]),
-            "{trailers:?}"
-        );
+        if trailers.get("grpc-status").is_some_and(|status| status == "0") { Ok(()) } else { Err(trailers) }
     }
 }
 

@@ -253,7 +253,7 @@ impl OneClient {
     async fn ask(&mut self, chosen: u64) {
         let key = key(chosen);
         match (&mut self.line, self.work) {
-            (Line::V3(line), Work::FillFast) => line.call(&puts(chosen, self.keys)).await,
+            (Line::V3(line), Work::FillFast) => line.insist(&puts(chosen, self.keys)).await,
             (Line::V3(line), Work::Get) => {
                 line.call(&RangeRequest { key: key.into(), ..RangeRequest::default() }).await;
             }
