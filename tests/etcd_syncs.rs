@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod etcd;
+mod process;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,18 +12,9 @@ use std::process::{Command, Stdio};
 
 use etcd::{Member, proa, wait_for};
 use proa_test_ports::free_url;
+use process::Process;
 
 const PUTS: usize = 100;
-
-/// Ends the member, and strace with it.
-struct Traced(std::process::Child);
-
-impl Drop for Traced {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Nothing if the put was not taken.
 fn put(url: &str) -> Option<()> {
@@ -52,7 +44,7 @@ fn each_put_of_one_client_is_synced_once_before_it_is_answered() {
     let (folder, peer) = (tempfile::tempdir().unwrap(), free_url());
     let member = Member::new(folder.path(), "a", &peer, &format!("a={peer}"), &[]);
     let calls = folder.path().join("calls");
-    // With `-D` the child is the member itself.
+    // With `-D` the child is the member itself, and strace ends with it.
     let strace = Command::new("strace")
         .args(["-D", "-f", "-y", "-e", "trace=pwrite64,fdatasync,writev,sendto", "-o"])
         .args([&calls, &proa()])
@@ -61,7 +53,7 @@ fn each_put_of_one_client_is_synced_once_before_it_is_answered() {
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let _traced = Traced(strace.expect("strace, which `make setup` installs"));
+    let _traced = Process(strace.expect("strace, which `make setup` installs"));
     // The member's own writes come with the first ones.
     for _ in 0..5 {
         wait_for("a member that takes writes", || put(&member.client_url));
