@@ -106,6 +106,22 @@ impl V2 {
     /// # Panics
     /// If the answer is no success.
     pub async fn ask(&mut self, key: &str, value: Option<&str>) {
+        assert!(self.succeeds(key, value).await, "{}", self.answer.escape_ascii());
+    }
+
+    /// Sets a key as [`Grpc::insist`] does.
+    pub async fn insist(&mut self, key: &str, value: &str) {
+        for _ in 1..TRIES {
+            if self.succeeds(key, Some(value)).await {
+                return;
+            }
+            eprintln!("bench: trying again: {}", self.answer.escape_ascii());
+            tokio::time::sleep(TRY_AGAIN).await;
+        }
+        self.ask(key, Some(value)).await;
+    }
+
+    async fn succeeds(&mut self, key: &str, value: Option<&str>) -> bool {
         let request = match value {
             None => format!("GET /v2/keys/{key} HTTP/1.1\r\nHost: bench\r\n\r\n"),
             Some(value) => format!(
@@ -120,18 +136,18 @@ impl V2 {
             let read = self.stream.read_buf(&mut self.answer).await.expect("a connection that lasts");
             assert_ne!(read, 0, "{key}: the answer ends in the middle");
         }
+        self.answer.starts_with(b"HTTP/1.1 2")
     }
 }
 
 /// Whether this is all of an answer, and not only its beginning.
 ///
 /// # Panics
-/// If it is none, no success, or does not tell its length.
+/// If it is none, or does not tell its length.
 fn is_whole(answer: &[u8]) -> bool {
     let mut headers = [httparse::EMPTY_HEADER; MOST_HEADERS];
     let mut head = httparse::Response::new(&mut headers);
     let httparse::Status::Complete(body) = head.parse(answer).expect("HTTP") else { return false };
-    assert!(matches!(head.code, Some(200..300)), "{}", answer.escape_ascii());
     let length = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
     let length = length.and_then(|length| std::str::from_utf8(length.value).ok()?.parse::<usize>().ok());
     answer.len() >= body + length.expect("a length")

@@ -260,6 +260,7 @@ impl OneClient {
             (Line::V3(line), Work::Txn) => line.call(&txn(key)).await,
             (Line::V3(line), _) => line.call(&put(key)).await,
             (Line::V2(line), Work::GetV2) => line.ask(&key, None).await,
+            (Line::V2(line), Work::FillV2) => line.insist(&key, &"v".repeat(VALUE_BYTES)).await,
             (Line::V2(line), _) => line.ask(&key, Some(&"v".repeat(VALUE_BYTES))).await,
         }
     }
