@@ -1,10 +1,11 @@
 //! How cost grows from the fewest keys to the most.
 
+use crate::median::median;
 use crate::table::{Line, Unit, short};
 
 /// A table of all that was measured among several numbers of keys; empty if nothing was. The cost of
 /// a rate is the time for each request. It grows by an amount and by a factor, and both are shown:
-/// the same amount is a larger factor for whoever is faster.
+/// the same amount is a larger factor for whoever is faster. Each round is compared with itself.
 pub fn table(products: &[&str], lines: &[Line]) -> String {
     let row = |first: &Line| {
         let same = || lines.iter().filter(|line| (line.work, line.unit) == (first.work, first.unit));
@@ -23,11 +24,15 @@ pub fn table(products: &[&str], lines: &[Line]) -> String {
 fn row(few: &Line, many: &Line, products: usize) -> String {
     let is_rate = matches!(few.unit, Unit::Rate | Unit::Events);
     let cost = |value: f64| if is_rate { 1e6 / value } else { value };
-    let cell = |(from, to): (f64, f64)| {
-        let sign = if to < from { '-' } else { '+' };
-        format!("{sign}{} ({:.2}x)", short((to - from).abs()), to / from)
+    let cell = |(few, many): (&Vec<f64>, &Vec<f64>)| {
+        let rounds = || few.iter().zip(many).map(|(from, to)| (cost(*from), cost(*to)));
+        let amount = median(rounds().map(|(from, to)| to - from));
+        let factors = || rounds().map(|(from, to)| to / from);
+        let [least, most] = [f64::min, f64::max].map(|pick| factors().reduce(pick).unwrap_or_default());
+        let sign = if amount < 0.0 { '-' } else { '+' };
+        format!("{sign}{}, {:.2}x ({least:.2} to {most:.2})", short(amount.abs()), median(factors()))
     };
-    let mut cells: Vec<String> = few.medians().map(cost).zip(many.medians().map(cost)).map(cell).collect();
+    let mut cells: Vec<String> = few.values.iter().zip(&many.values).map(cell).collect();
     cells.resize(products, "-".to_owned());
     let unit = if is_rate { "us each" } else { few.unit.name() };
     format!("| {} | {} to {} | {unit} | {} |\n", few.work, few.keys, many.keys, cells.join(" | "))
@@ -55,10 +60,18 @@ mod tests {
             line(99, Unit::Memory, 15.0, 400.0),
         ];
         let want = [
-            "| put | 10 to 99 | us each | +20 (2.00x) | +25 (1.25x) | - |",
-            "| put | 10 to 99 | MiB | -5.00 (0.75x) | +360 (10.00x) | - |",
+            "| put | 10 to 99 | us each | +20, 2.00x (2.00 to 2.00) | +25, 1.25x (1.25 to 1.25) | - |",
+            "| put | 10 to 99 | MiB | -5.00, 0.75x (0.75 to 0.75) | +360, 10.00x (10.00 to 10.00) | - |",
         ];
         assert_eq!(table(&["a", "b", "c"], &lines).lines().skip(3).collect::<Vec<_>>(), want);
         assert_eq!(table(&["a", "b"], &lines[..3]), "");
+    }
+
+    #[test]
+    fn a_round_in_which_the_machine_is_slow_is_compared_with_itself() {
+        let line =
+            |keys, values| Line { work: "put", keys, unit: Unit::Until, wanted: None, values: vec![values] };
+        let found = row(&line(10, vec![10.0, 20.0, 40.0]), &line(99, vec![11.0, 40.0, 48.0]), 1);
+        assert_eq!(found, "| put | 10 to 99 | ms | +8.00, 1.20x (1.10 to 2.00) |\n");
     }
 }

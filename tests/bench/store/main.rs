@@ -109,6 +109,30 @@ impl Options {
         let is_named = self.only.is_empty() || self.only.iter().any(|only| row.name.contains(only));
         is_named && (SIZES.contains(&keys) || self.keys.contains(&keys) || row.is_about_size())
     }
+
+    /// The rows of a kind of store, each with its numbers of keys, as far as memory has room for all at once.
+    fn cells(&self, store: Store, products: usize) -> Vec<(&'static Row, u64)> {
+        let (mut cells, mut needed_bytes) = (Vec::new(), 0);
+        for keys in self.sizes() {
+            let rows: Vec<_> =
+                ROWS.iter().filter(|row| row.store == store && self.wants(row, keys)).collect();
+            if !rows.is_empty() {
+                needed_bytes += store.memory_bytes(keys, products);
+            }
+            for row in rows {
+                if needed_bytes > available_memory_bytes() {
+                    let gib = needed_bytes.div_ceil(1 << 30);
+                    eprintln!(
+                        "bench: left out: {} among {keys} keys needs {gib} GiB of free memory",
+                        row.name
+                    );
+                } else {
+                    cells.push((row, keys));
+                }
+            }
+        }
+        cells
+    }
 }
 
 async fn measure(options: &Options) {
@@ -117,24 +141,13 @@ async fn measure(options: &Options) {
     let mut lines = Vec::new();
     for store in Store::ALL {
         let products = &options.products[..store.products(names.len())];
-        for keys in options.sizes() {
-            let rows: Vec<_> =
-                ROWS.iter().filter(|row| row.store == store && options.wants(row, keys)).collect();
-            let needed_bytes = store.memory_bytes(keys, products.len());
-            if needed_bytes > available_memory_bytes() {
-                for Row { name, .. } in rows {
-                    let gib = needed_bytes.div_ceil(1 << 30);
-                    eprintln!("bench: left out: {name} among {keys} keys needs {gib} GiB of free memory");
-                }
-            } else if !rows.is_empty() {
-                let (count, length) = (options.rounds, Duration::from_secs(options.seconds));
-                let found = Rounds { store, keys, rows, products, count, length }.measure().await;
-                found.iter().for_each(|line| println!("{}", line.row(names.len())));
-                lines.extend(found);
-                // Whoever ends a long run keeps what it has found.
-                write_files(options, &names, &lines);
-            }
-        }
+        let (count, length) = (options.rounds, Duration::from_secs(options.seconds));
+        let cells = options.cells(store, products.len());
+        let found = Rounds { store, cells, products, count, length }.measure().await;
+        found.iter().for_each(|line| println!("{}", line.row(names.len())));
+        lines.extend(found);
+        // Whoever ends a long run keeps what it has found.
+        write_files(options, &names, &lines);
     }
     print!("{}", growth::table(&names, &lines));
 }

@@ -94,7 +94,7 @@ impl Job {
 
     /// Whether it matters that the files of a store are in the page cache.
     pub fn reads_values(self) -> bool {
-        matches!(self, Self::Load(_, Work::Get | Work::GetV2))
+        matches!(self, Self::Load(_, Work::Get | Work::Txn | Work::GetV2 | Work::SetV2))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The rounds in one kind of store: the members of all products run side by side and take turns.
+//! The rounds in one kind of store: the members of all products and sizes run side by side and take turns.
 //!
 //! The speed of a shared machine changes within minutes, so what is compared lies seconds apart.
 
@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::load::{self, Until};
+use crate::load::{self, Until, Work};
 use crate::loss;
-use crate::plan::{Job, MILLION, Row, Store};
+use crate::plan::{Job, MILLION, ROWS, Row, Store};
 use crate::server::{Product, Servers};
 use crate::table::{Line, Unit};
 
-/// What is to be measured among one number of keys.
+/// So many clients write to a member that is killed again and again: else it has no log to apply.
+const CLIENTS_BETWEEN_KILLS: usize = 256;
+
+/// What is to be measured in one kind of store.
 pub struct Rounds<'a> {
     /// Where.
     pub store: Store,
-    /// Among so many keys.
-    pub keys: u64,
-    /// What is done in each round.
-    pub rows: Vec<&'static Row>,
+    /// What is done in each round, and among how many keys.
+    pub cells: Vec<(&'static Row, u64)>,
     /// By whom, ours first.
     pub products: &'a [Product],
     /// How many rounds there are.
@@ -30,93 +31,114 @@ pub struct Rounds<'a> {
 
 /// The members of one product with their keys.
 struct Filled {
+    product: usize,
+    keys: u64,
     servers: Servers,
     /// What they took when the last key had come.
     resident_mib: f64,
 }
 
 impl Rounds<'_> {
-    /// A line for each unit of each row.
+    /// A line for each unit of each cell.
     pub async fn measure(&self) -> Vec<Line> {
-        let mut lines: Vec<Line> = self.rows.iter().flat_map(|row| self.empty_lines(row)).collect();
-        let is_once = self.store.is_filled_once(self.keys);
-        let (fills, rounds) = if is_once { (1, self.count) } else { (self.count, 1) };
-        let mut rows = self.rows.repeat(rounds);
-        // A member that was killed has empty caches, so all loads come before.
-        rows.sort_by_key(|row| row.kills());
-        for _ in 0..fills {
-            let mut all = self.fill().await;
-            rest(&all).await;
-            all.iter().for_each(|filled| filled.servers.settle_files());
-            for row in &rows {
-                let found = self.round(row.job, &mut all).await;
-                for line in lines.iter_mut().filter(|line| line.work == row.name) {
-                    for (values, found) in line.values.iter_mut().zip(&found) {
-                        let of_unit = || found.iter().filter(|(unit, _)| *unit == line.unit);
-                        values
-                            .push(of_unit().map(|(_, value)| value).sum::<f64>() / of_unit().count() as f64);
-                    }
+        let mut lines: Vec<Line> = self.cells.iter().flat_map(|cell| self.empty_lines(*cell)).collect();
+        let stays = |keys| self.store.is_filled_once(keys);
+        // A member that was killed has empty caches, so all its loads come before.
+        let is_last = |row: &Row, keys| row.kills() && stays(keys);
+        let mut all: Vec<Filled> = Vec::new();
+        for round in 1..=self.count {
+            // Small stores do not wait while large ones are filled.
+            for (_, keys) in self.cells.iter().rev() {
+                if all.iter().all(|filled| filled.keys != *keys) {
+                    eprintln!("bench: round {round} of {}: writing {keys} keys", self.count);
+                    all.extend(self.fill(*keys).await);
                 }
             }
+            all.sort_by_key(|filled| (filled.product, filled.keys));
+            self.round(&mut all, &mut lines, |row, keys| !is_last(row, keys)).await;
+            all.retain(|filled| stays(filled.keys));
+        }
+        for _ in 0..self.count {
+            self.round(&mut all, &mut lines, is_last).await;
         }
         lines
     }
 
-    fn empty_lines(&self, row: &'static Row) -> impl Iterator<Item = Line> {
-        row.units.iter().map(|&(unit, wanted)| Line {
+    fn empty_lines(&self, (row, keys): (&'static Row, u64)) -> impl Iterator<Item = Line> {
+        row.units.iter().map(move |&(unit, wanted)| Line {
             work: row.name,
-            keys: self.keys,
+            keys,
             unit,
-            wanted: wanted.filter(|_| !row.is_about_size() || self.keys >= MILLION),
+            wanted: wanted.filter(|_| !row.is_about_size() || keys >= MILLION),
             values: vec![Vec::new(); self.products.len()],
         })
     }
 
-    async fn fill(&self) -> Vec<Filled> {
-        let (words, root) = (self.store.words(self.keys), std::env::temp_dir());
+    async fn fill(&self, keys: u64) -> Vec<Filled> {
+        let (words, root) = (self.store.words(keys), std::env::temp_dir());
         let start = |product| Servers::start(product, self.store.members(), &root, &words);
         let mut all = Vec::new();
-        for servers in join_all(self.products.iter().map(start)).await {
-            load::fill(&servers.urls, self.store.fill(self.keys), self.keys).await;
-            all.push(Filled { resident_mib: servers.usage().resident_mib, servers });
+        for (product, servers) in join_all(self.products.iter().map(start)).await.into_iter().enumerate() {
+            load::fill(&servers.urls, self.store.fill(keys), keys).await;
+            all.push(Filled { product, keys, resident_mib: servers.usage().resident_mib, servers });
         }
+        rest(&all).await;
+        all.iter().for_each(|filled| filled.servers.sync_files());
         all
     }
 
-    /// What was found of each product in its turns of one round.
-    async fn round(&self, job: Job, all: &mut [Filled]) -> Vec<Vec<(Unit, f64)>> {
-        if job.reads_values() {
-            all.iter().for_each(|filled| filled.servers.settle_files());
-        }
-        let mut found = vec![Vec::new(); all.len()];
-        for _ in 0..job.turns() {
-            for (product, found) in found.iter_mut().enumerate() {
-                found.extend(self.turn(job, all, product).await);
+    /// Adds a value to the lines of each cell that `is_due`: the mean of its turns.
+    async fn round(&self, all: &mut [Filled], lines: &mut [Line], is_due: impl Fn(&Row, u64) -> bool) {
+        for row in ROWS {
+            let is_of = |line: &Line, filled: &Filled| (line.work, line.keys) == (row.name, filled.keys);
+            let takes_part =
+                |filled: &Filled| is_due(row, filled.keys) && lines.iter().any(|line| is_of(line, filled));
+            let mut found: Vec<_> =
+                (0..all.len()).filter(|at| takes_part(&all[*at])).map(|at| (at, Vec::new())).collect();
+            if row.job.reads_values() {
+                found.iter().for_each(|(at, _)| all[*at].servers.read_files());
+            }
+            for _ in 0..row.job.turns() {
+                for (at, found) in &mut found {
+                    found.extend(self.turn(row.job, all, *at).await);
+                }
+            }
+            for (at, found) in found {
+                for line in lines.iter_mut().filter(|line| is_of(line, &all[at])) {
+                    let sum: f64 =
+                        found.iter().filter(|(unit, _)| *unit == line.unit).map(|(_, value)| value).sum();
+                    line.values[all[at].product].push(sum / f64::from(row.job.turns()));
+                }
             }
         }
-        found
     }
 
-    /// What one product does, while the others have nothing to do.
-    async fn turn(&self, job: Job, all: &mut [Filled], product: usize) -> Vec<(Unit, f64)> {
-        let Filled { servers, resident_mib } = &mut all[product];
+    /// What one store does, while the others have nothing to do.
+    async fn turn(&self, job: Job, all: &mut [Filled], at: usize) -> Vec<(Unit, f64)> {
+        let Filled { servers, resident_mib, keys, .. } = &mut all[at];
         let length = self.length / job.turns();
         let before_s = servers.usage().cpu_s;
         let (mut found, load) = match job {
             Job::Memory => return vec![(Unit::Memory, *resident_mib)],
-            Job::Restart => (vec![(Unit::Until, loss::restart_ms(servers).await)], None),
+            Job::Restart => {
+                if self.store.is_filled_once(*keys) {
+                    load::run(&servers.urls, CLIENTS_BETWEEN_KILLS, Work::Put, *keys, Until::Elapsed(length))
+                        .await;
+                }
+                (vec![(Unit::Until, loss::restart_ms(servers).await)], None)
+            }
             Job::LeaderLost => (vec![(Unit::Until, loss::new_leader_ms(servers).await)], None),
             Job::Watchers(count) => {
                 let load = load::watched(&servers.urls, count, length).await;
                 (vec![(Unit::Events, load.rate)], Some(load))
             }
             Job::Load(clients, work) => {
-                let load = load::run(&servers.urls, clients, work, self.keys, Until::Elapsed(length)).await;
+                let load = load::run(&servers.urls, clients, work, *keys, Until::Elapsed(length)).await;
                 (vec![(Unit::Rate, load.rate), (Unit::P99, load.quantile_ms(0.99))], Some(load))
             }
         };
         // What a load leaves to do, such as merging files, is a part of its cost.
-        let cpu_us = (rest(all).await[product] - before_s) * 1e6;
+        let cpu_us = (rest(all).await[at] - before_s) * 1e6;
         found.extend(load.map(|load| (Unit::Processor, cpu_us / load.requests.max(1) as f64)));
         found
     }

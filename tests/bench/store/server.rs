@@ -198,10 +198,18 @@ impl Servers {
         until("members at rest", REST_PATIENCE, is_at_rest).await;
     }
 
-    /// Reads all files of the members, so that they are in the page cache: a host may have
-    /// taken its memory back while a large store was filled. Nothing of them is left to be written
-    /// while another product waits for the disk.
-    pub fn settle_files(&self) {
+    /// Reads all files of the members, so that they are in the page cache: the kernel may have
+    /// taken its memory back while other stores had their turns.
+    pub fn read_files(&self) {
+        self.with_files(|mut file| std::io::copy(&mut file, &mut std::io::sink()).map(drop));
+    }
+
+    /// Leaves nothing of their files to be written while another product waits for the disk.
+    pub fn sync_files(&self) {
+        self.with_files(|file| file.sync_data());
+    }
+
+    fn with_files(&self, work: impl Fn(File) -> std::io::Result<()>) {
         let open = self.processes.iter().map(|process| PathBuf::from(format!("/proc/{}/fd", process.id())));
         let mut folders: Vec<_> = open.chain([self.folder().to_owned()]).collect();
         while let Some(folder) = folders.pop() {
@@ -211,9 +219,9 @@ impl Servers {
                 let is_file = path.metadata().is_ok_and(|metadata| metadata.is_file());
                 if path.is_dir() {
                     folders.push(path);
-                } else if is_file && let Ok(mut file) = File::open(path) {
+                } else if is_file {
                     // One that is removed meanwhile is none that is needed.
-                    let _ = std::io::copy(&mut file, &mut std::io::sink()).and_then(|_| file.sync_data());
+                    let _ = File::open(path).and_then(&work);
                 }
             }
         }
