@@ -19,6 +19,7 @@
 //! 6. Let nothing in that [`authorise`] does not, and apply what clients want
 //!    by [`Machine::apply_proposal`].
 
+mod ahead;
 mod alarms;
 pub mod auth;
 mod check;
@@ -38,6 +39,7 @@ pub mod v2;
 mod view;
 mod walk;
 
+pub use ahead::soon_read;
 pub use auth::{AuthState, Bounds, Need, authorise};
 pub use check::{
     MAX_LEASE_TTL_S, check, check_delete_range, check_put, check_range, check_txn, is_read_only, takes_space,

@@ -40,6 +40,9 @@ pub trait View {
     fn keys<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Vec<u8>> + 'a> {
         Box::new(self.scan(from, end).map(|(key, _)| key))
     }
+
+    /// Says what will soon be asked for, as [`crate::soon_read`] names it. This changes no answer.
+    fn look_ahead(&self, _soon_read: &mut dyn Iterator<Item = Vec<u8>>) {}
 }
 
 impl<V: View + ?Sized> View for std::sync::Arc<V> {
@@ -61,6 +64,10 @@ impl<V: View + ?Sized> View for std::sync::Arc<V> {
 
     fn keys<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Vec<u8>> + 'a> {
         (**self).keys(from, end)
+    }
+
+    fn look_ahead(&self, soon_read: &mut dyn Iterator<Item = Vec<u8>>) {
+        (**self).look_ahead(soon_read);
     }
 }
 

@@ -5,6 +5,7 @@
 //! buffers, and a table knows where. What was longest not used is forgotten first.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::hint::black_box;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hashbrown::HashTable;
@@ -16,6 +17,10 @@ const SHARDS: usize = 16;
 const HEADER_BYTES: usize = 8 + 2 + 2;
 /// What an entry takes in the table of places.
 const PLACE_BYTES: usize = 8;
+/// Subjects that are looked at while all readers wait: some microseconds.
+const AHEAD_AT_ONCE: usize = 64;
+/// What the processor takes from memory at once.
+const CACHE_LINE_BYTES: usize = 64;
 
 /// An entry as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,10 +69,28 @@ impl Entries {
     /// The part of a key, locked, and its hash there.
     fn shard(&self, subject: &[u8]) -> (MutexGuard<'_, Shard>, u64) {
         let hash = self.hasher.hash_one(subject);
-        // The tables use the bits at both ends.
-        let shard = &self.shards[(hash >> 32) as usize % SHARDS];
-        // Entries are put in whole.
-        (shard.lock().unwrap_or_else(PoisonError::into_inner), hash)
+        (lock(&self.shards[shard_of(hash)]), hash)
+    }
+
+    /// Brings what is known of these subjects into the processor's cache.
+    ///
+    /// Among millions of entries a search waits for memory three times. The processor waits for many at
+    /// once if little else lies between them, and no lock. Everybody else holds one lock at a time.
+    pub fn look_ahead(&self, subjects: &[Vec<u8>]) {
+        for subjects in subjects.chunks(AHEAD_AT_ONCE).filter(|subjects| subjects.len() > 1) {
+            let hashes: Vec<u64> =
+                subjects.iter().map(|subject| self.hasher.hash_one(&subject[..])).collect();
+            let shards: Vec<_> = self.shards.iter().map(lock).collect();
+            let mut found = Vec::with_capacity(hashes.len());
+            for hash in hashes {
+                let Shard { young, old } = &*shards[shard_of(hash)];
+                found.extend(young.guess(hash).or_else(|| old.guess(hash)));
+            }
+            let found: Vec<_> = found.into_iter().map(|(bytes, place)| &bytes[*place as usize..]).collect();
+            for bytes in found {
+                black_box([bytes.first().copied(), bytes.get(CACHE_LINE_BYTES).copied()]);
+            }
+        }
     }
 
     /// What `read` makes of what is known, which is kept for longer.
@@ -131,6 +154,16 @@ impl Entries {
     }
 }
 
+/// The tables use the bits at both ends of a hash.
+fn shard_of(hash: u64) -> usize {
+    (hash >> 32) as usize % SHARDS
+}
+
+/// Entries are put in whole, whoever panicked.
+fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
+    shard.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// The bounds of the versions of user keys.
 pub(super) const VERSIONS: [&[u8]; 2] = [b"K", b"L"];
 
@@ -187,6 +220,11 @@ impl Half {
         self.places.find(hash, |place| self.at(*place).subject() == subject).copied()
     }
 
+    /// Where the entry with this hash probably is; neither the place nor the entry is read yet.
+    fn guess(&self, hash: u64) -> Option<(&[u8], &u32)> {
+        Some((&self.bytes, self.places.find(hash, |_| true)?))
+    }
+
     /// Adds an entry whose subject is not here.
     fn add(&mut self, hash: u64, known: Known<'_>, hasher: &RandomState) {
         let Self { places, bytes } = self;
@@ -240,7 +278,7 @@ mod tests {
         }
         assert_eq!(entries.get(&key(1, 1).1, |_| ()), None);
         let bytes = |shard: &Mutex<Shard>| {
-            let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let shard = lock(shard);
             shard.young.size() + shard.old.size()
         };
         assert!(entries.shards.iter().map(bytes).sum::<usize>() <= 1 << 20);
@@ -256,6 +294,19 @@ mod tests {
             // What is too long is not kept, nor what it replaced.
             assert_eq!(known, (length < 70_000).then_some((key, record)), "{length} bytes");
         }
+    }
+
+    #[test]
+    fn a_look_ahead_at_what_is_known_forgotten_or_new_changes_nothing() {
+        let entries = Entries::new(64 << 10);
+        for number in 0..3000 {
+            entries.put(Known { key: &key(number, 1).0, record: &[], write: 1 }, |_| true);
+        }
+        let halves = |shard: MutexGuard<'_, Shard>| [shard.young.bytes.clone(), shard.old.bytes.clone()];
+        let all = || entries.shards.iter().map(lock).map(halves).collect::<Vec<_>>();
+        let before = all();
+        entries.look_ahead(&(0..4000).map(|number| key(number, 1).1).collect::<Vec<_>>());
+        assert_eq!(all(), before);
     }
 
     #[test]

@@ -114,6 +114,15 @@ impl Newest {
         Some((key, record))
     }
 
+    /// Prepares for writes of these subjects, unless all are at hand anyway.
+    pub fn look_ahead(&self, subjects: impl Iterator<Item = Vec<u8>>) {
+        if self.amount() != Amount::Few {
+            let subjects: Vec<_> = subjects.collect();
+            self.heads.look_ahead(&subjects);
+            self.whole.look_ahead(&subjects);
+        }
+    }
+
     fn amount(&self) -> Amount {
         match self.come_bytes.load(Ordering::Relaxed) {
             bytes if bytes > self.fitting_bytes => Amount::Many,

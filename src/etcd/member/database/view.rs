@@ -193,6 +193,10 @@ impl View for DatabaseView {
     fn keys<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Vec<u8>> + 'a> {
         self.walk(from, end, |key, _| key.to_vec())
     }
+
+    fn look_ahead(&self, soon_read: &mut dyn Iterator<Item = Vec<u8>>) {
+        self.state.open.newest.look_ahead(soon_read);
+    }
 }
 
 impl std::fmt::Debug for DatabaseView {

@@ -14,7 +14,7 @@ use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_api::mvccpb::Event;
 use proa_etcd_replica::eraftpb::{ConfState, Entry, EntryType};
 use proa_etcd_replica::{Position, SnapshotWanted};
-use proa_etcd_store::{Machine, Overlay, Reply, Writes, record_member};
+use proa_etcd_store::{Machine, Overlay, Reply, Writes, record_member, soon_read};
 use prost::Message as _;
 
 use super::changes::ChangeDone;
@@ -404,7 +404,9 @@ pub(super) fn proposals(entry: &Entry) -> Vec<Proposal> {
 }
 
 fn apply_normal(machine: &mut Machine, view: &dyn proa_etcd_store::View, entry: &Entry, work: &mut Work) {
-    for proposal in proposals(entry) {
+    let proposals = proposals(entry);
+    view.look_ahead(&mut proposals.iter().filter_map(|proposal| soon_read(proposal.command.as_ref()?)));
+    for proposal in proposals {
         let outcome = machine.apply_proposal(view, &mut work.writes, &proposal);
         match proposal.command.and_then(|command| command.op) {
             Some(Op::Member(_)) => work.touches_members = true,

@@ -16,6 +16,7 @@ mod tree;
 
 pub use head::{Head, Known};
 pub use history::{HISTORY_BYTES, Past, Rules, Watch, past};
+pub(crate) use keys::node as node_key;
 pub(crate) use keys::{ALL, ALL_END};
 pub use keys::{EVENTS, NODES};
 pub(crate) use read::{asks_users, head};
