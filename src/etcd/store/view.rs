@@ -41,6 +41,11 @@ pub trait View {
         Box::new(self.scan(from, end).map(|(key, _)| key))
     }
 
+    /// The same with the length of each value, for entries that are read for the last time.
+    fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
+        Box::new(self.scan(from, end).map(|(key, value)| (key, value.len())))
+    }
+
     /// Says what will soon be asked for, as [`crate::soon_read`] names it. This changes no answer.
     fn look_ahead(&self, _soon_read: &mut dyn Iterator<Item = Vec<u8>>) {}
 }
@@ -64,6 +69,10 @@ impl<V: View + ?Sized> View for std::sync::Arc<V> {
 
     fn keys<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Vec<u8>> + 'a> {
         (**self).keys(from, end)
+    }
+
+    fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
+        (**self).lengths(from, end)
     }
 
     fn look_ahead(&self, soon_read: &mut dyn Iterator<Item = Vec<u8>>) {
@@ -124,7 +133,8 @@ impl Writes {
         self.range(from, end).find_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)))
     }
 
-    fn range(&self, from: &[u8], end: &[u8]) -> btree_map::Range<'_, Vec<u8>, Option<Vec<u8>>> {
+    /// What is written with `from <= key < end`, ascending.
+    pub(crate) fn range(&self, from: &[u8], end: &[u8]) -> btree_map::Range<'_, Vec<u8>, Option<Vec<u8>>> {
         // `BTreeMap::range` panics on bounds in the wrong order.
         let end = end.max(from);
         self.puts.range::<[u8], _>((Bound::Included(from), Bound::Excluded(end)))

@@ -9,6 +9,9 @@ use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMo
 use super::options::{is_one_key, versions_prefix};
 use super::{Open, Size};
 
+/// What [`View::lengths`] reads at once, and at least of each file that it asks.
+const LAST_READ_BYTES: usize = 32 << 10;
+
 pub(super) type Iter<'a> = DBRawIteratorWithThreadMode<'a, DB>;
 
 /// The database at one instant. Clones share it; the database stays open, and
@@ -49,8 +52,7 @@ impl DatabaseView {
     }
 
     /// An iterator at the first key of `from..end`.
-    fn seek(&self, from: &[u8], end: &[u8]) -> Iter<'_> {
-        let mut options = ReadOptions::default();
+    fn seek(&self, from: &[u8], end: &[u8], mut options: ReadOptions) -> Iter<'_> {
         options.set_iterate_upper_bound(end);
         // The filters know user keys. A range over several must not ask them.
         let one_key = is_one_key(from, end);
@@ -66,12 +68,13 @@ impl DatabaseView {
         &'a self,
         from: &[u8],
         end: &[u8],
+        options: ReadOptions,
         take: impl Fn(&[u8], &Iter<'a>) -> T + 'a,
     ) -> Box<dyn Iterator<Item = T> + 'a> {
         if from >= end {
             return Box::new(std::iter::empty());
         }
-        Box::new(self.state.open.walk(self.seek(from, end), take))
+        Box::new(self.state.open.walk(self.seek(from, end, options), take))
     }
 
     /// The first entry of `from..end`, with its value or without.
@@ -150,7 +153,7 @@ impl DatabaseView {
     }
 
     fn look_for(&self, from: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
-        self.found_by(&self.seek(from, end), is_whole)
+        self.found_by(&self.seek(from, end, ReadOptions::default()), is_whole)
     }
 
     /// The entry at which an iterator stands.
@@ -179,7 +182,7 @@ impl View for DatabaseView {
     }
 
     fn scan<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Entry> + 'a> {
-        self.walk(from, end, entry)
+        self.walk(from, end, ReadOptions::default(), entry)
     }
 
     fn first(&self, from: &[u8], end: &[u8]) -> Option<Entry> {
@@ -191,7 +194,14 @@ impl View for DatabaseView {
     }
 
     fn keys<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Vec<u8>> + 'a> {
-        self.walk(from, end, |key, _| key.to_vec())
+        self.walk(from, end, ReadOptions::default(), |key, _| key.to_vec())
+    }
+
+    fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        options.set_readahead_size(LAST_READ_BYTES);
+        self.walk(from, end, options, |key, iter| (key.to_vec(), iter.value().map_or(0, <[u8]>::len)))
     }
 
     fn look_ahead(&self, soon_read: &mut dyn Iterator<Item = Vec<u8>>) {

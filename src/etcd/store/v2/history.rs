@@ -3,7 +3,7 @@
 use super::head::Head;
 use super::keys;
 use super::read::{READABLE, is_quiet_since};
-use crate::view::{Overlay, View, Writes};
+use crate::view::{View, Writes};
 use proa_etcd_api::command::{V2Event, v2_event::Action};
 use proa_etcd_api::v2::{V2Code, V2Error, path};
 use prost::Message as _;
@@ -130,19 +130,22 @@ pub(super) fn bound(view: &dyn View, writes: &mut Writes, head: &mut Head, most_
     if head.history_bytes <= most_bytes {
         return;
     }
-    let overlay = Overlay { base: view, writes };
     // The newest always stays.
-    let end = keys::event(head.index);
+    let [from, end] = [head.floor, head.index].map(keys::event);
+    // What this batch has dropped lies before those of the view, and what it has kept after them.
+    let written =
+        writes.range(&from, &end).filter_map(|(key, stored)| Some((key.clone(), stored.as_ref()?.len())));
     let mut oldest = Vec::new();
-    for (key, stored) in overlay.scan(&keys::event(head.floor), &end) {
+    for (key, length) in view.lengths(&from, &end).chain(written) {
         head.floor = keys::split_event(&key).expect(READABLE) + 1;
-        head.history_bytes -= (key.len() + stored.len()) as u64;
+        head.history_bytes -= (key.len() + length) as u64;
         oldest.push(key);
         if head.history_bytes <= most_bytes - most_bytes / DROPPED_SHARE {
             break;
         }
     }
-    oldest.into_iter().for_each(|key| writes.delete(key));
+    // They are in order, so none is searched for.
+    writes.puts.append(&mut oldest.into_iter().map(|key| (key, None)).collect());
 }
 
 #[cfg(test)]
@@ -150,7 +153,7 @@ pub(super) fn bound(view: &dyn View, writes: &mut Writes, head: &mut Head, most_
 mod tests {
     use super::*;
     use crate::view::MemView;
-    use proa_etcd_api::command::{V2Write, v2_write::Kind};
+    use proa_etcd_api::command::{V2Node, V2Write, v2_write::Kind};
 
     struct Tree {
         view: MemView,
@@ -243,6 +246,28 @@ mod tests {
         assert!((900..1_000).contains(&tree.head.history_bytes), "{:?}", tree.head);
         tree.forget();
         assert_eq!((stored(&tree), tree.head.floor), (tree.head.history_bytes, tree.head.index));
+    }
+
+    #[test]
+    fn the_same_events_stay_however_the_changes_are_cut_into_batches() {
+        let left = |batch: u64| {
+            let (mut view, mut writes, mut head) = (MemView::default(), Writes::default(), Head::EMPTY);
+            for number in 1..=600 {
+                head.index += 1;
+                let node = V2Node { key: vec![b'k'; number as usize % 50].into(), ..V2Node::default() };
+                let event = V2Event { node: Some(node), refresh: number % 7 == 0, ..V2Event::default() };
+                keep(&mut writes, &mut head, &event);
+                bound(&view, &mut writes, &mut head, 1_000);
+                if number % batch == 0 {
+                    view.apply(&std::mem::take(&mut writes));
+                }
+            }
+            (view, head)
+        };
+        assert!((20..50).contains(&left(1).0.len()));
+        for batch in [3, 40, 600] {
+            assert_eq!(left(batch), left(1), "{batch} at once");
+        }
     }
 
     #[test]

@@ -149,16 +149,7 @@ impl Tree<'_> {
         value: Bytes,
     ) -> Result<V2Node, V2Error> {
         let index = self.next_index();
-        let mut above = path::parent(at);
-        let mut missing = Vec::new();
-        loop {
-            match load(&self.now(), above) {
-                Some(dir) if dir.dir => break,
-                Some(_) => return Err(self.refusal(V2Code::NotDir, above)),
-                None => missing.push(above.to_vec()),
-            }
-            above = path::parent(above);
-        }
+        let missing = if old.is_some() { Vec::new() } else { self.missing_above(at)? };
         let dir = |key: Vec<u8>| V2Node {
             key: key.into(),
             dir: true,
@@ -180,6 +171,20 @@ impl Tree<'_> {
         };
         self.store(&node);
         Ok(with_ttl(node, self.now_ns))
+    }
+
+    /// The directories that a new node needs and that are not there.
+    fn missing_above(&self, at: &[u8]) -> Result<Vec<Vec<u8>>, V2Error> {
+        let mut above = path::parent(at);
+        let mut missing = Vec::new();
+        loop {
+            match load(&self.now(), above) {
+                Some(dir) if dir.dir => return Ok(missing),
+                Some(_) => return Err(self.refusal(V2Code::NotDir, above)),
+                None => missing.push(above.to_vec()),
+            }
+            above = path::parent(above);
+        }
     }
 
     fn update(&mut self, request: &V2Write) -> Result<V2Event, V2Error> {
