@@ -13,6 +13,8 @@ cd "$(dirname "$0")/.."
 # -Os: 43 % less code than -O3 for the same build time. What each write passes through is built for
 # speed: functions of a few bytes are called there again and again if they are not inlined.
 opt_level=s
+# With -Os alone a few bytes are copied by `rep movsb`, which many processors are slow to begin.
+flags=-mstringop-strategy=libcall
 fast='^(db/(builder|db_iter|dbformat|memtable|output_validator|table_cache|write_batch|write_thread)
 db/compaction/compaction_(iterator|outputs)
 db/db_impl/db_impl_write
@@ -55,7 +57,7 @@ print(next(p["manifest_path"] for p in json.load(sys.stdin)["packages"] if p["na
     # From here, for the flags in .cargo/config.toml. The crate's build warns that this is not for
     # one kind of processor alone, which is what we want.
     env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC \
-        CARGO_PROFILE_RELEASE_OPT_LEVEL=$opt_level \
+        CARGO_PROFILE_RELEASE_OPT_LEVEL=$opt_level CXXFLAGS=$flags \
         cargo build --release --manifest-path "$work/crate/Cargo.toml" \
         --no-default-features --features bindgen-runtime --target-dir "$work/target" \
         >"$work/log" 2>&1 || { tail -n 30 "$work/log" >&2; exit 1; }
