@@ -16,7 +16,8 @@ use std::{
 };
 
 use proa_release::inspect::inspect;
-use update_support::{DIFFERENCE, Machine, Numbers, Publisher, Release, Server, WHOLE, Wish, system};
+use proa_update_model::kept::Kept;
+use update_support::{DIFFERENCE, Engine, Machine, Numbers, Publisher, Release, Server, WHOLE, Wish, system};
 
 const MIB: u64 = 1 << 20;
 /// Large enough for some checkpoints.
@@ -209,6 +210,33 @@ fn a_start_mends_the_copy_of_the_table_that_is_behind() {
     engine.wait_for("the first question", |engine| engine.log().contains("asks "));
     drop(engine);
     machine.assert_updated(&release);
+}
+
+/// A kill can come between the flags and the word of them in the updater's file.
+#[test]
+fn a_start_tells_the_server_of_an_update_that_it_finds_complete() {
+    let folder = tempfile::tempdir().unwrap();
+    let publisher = Publisher::new(&folder.path().join("keys"));
+    let release = publisher.release(&system(MIB, 2), None, &Wish::default());
+    let machine = Machine::new(&folder.path().join("machine"), 4, &publisher, &system(MIB, 1));
+    let state = machine.folder.join("state/state.json");
+    let kept = || Kept::parse(&fs::read(&state).unwrap()).unwrap();
+    // What a server hears from a start until nothing is left to tell.
+    let heard = || {
+        let server = Server::honest(release.clone());
+        let mut engine = machine.start(&server, &[]);
+        let is_over = |engine: &Engine| engine.log().contains("asks ") && machine.is_updated();
+        engine.wait_for("the update", |engine| is_over(engine) && kept().reports.is_empty());
+        let events = server.events.lock().unwrap();
+        events.iter().map(|event| format!("{}/{}", event.kind.0, event.result.0)).collect::<Vec<_>>()
+    };
+    // The last says that the reboot is left to a person.
+    assert_eq!(heard(), ["13/1", "14/1", "3/1", "3/9"]);
+    assert_eq!(heard(), [""; 0], "it is told once");
+    let mut before = kept();
+    before.installed.as_mut().unwrap().is_active = false;
+    fs::write(&state, before.render()).unwrap();
+    assert_eq!(heard(), ["3/1", "3/9"]);
 }
 
 /// What runs has the version that the difference starts from, and is another system

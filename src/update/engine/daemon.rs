@@ -283,8 +283,7 @@ impl Updater {
             engine::Start::NeedReboot(installed) => {
                 state = State::NeedReboot(target_of(&installed));
                 // The last start may have ended between the flags and this word of them.
-                self.kept.installed = Some(Installed { is_active: true, ..installed });
-                self.kept.transfer = None;
+                self.note_active(installed);
             }
             engine::Start::RollsBack(rollback) => {
                 let Rollback { version, root_hash, .. } = rollback;

@@ -279,7 +279,7 @@ impl Updater {
     async fn activate(&mut self, state: &State) -> Result<Event, Error> {
         let target = state.target().expect("something is being installed");
         let sealed = self.sealed.take().expect("it was sealed");
-        let mut installed = Installed {
+        let installed = Installed {
             version: target.version.clone(),
             root_hash: target.root_hash,
             slot: sealed.slot(),
@@ -293,19 +293,26 @@ impl Updater {
         self.kept.name(&target.root_hash, &target.version);
         self.keep()?;
         install::activate(&*self.medium, &self.disk, &sealed)?;
-        installed.is_active = true;
-        self.kept.installed = Some(installed);
-        self.kept.transfer = None;
+        self.note_active(installed);
         self.failures = 0;
         self.keep()?;
         tracing::info!("version {} boots next", target.version);
-        if let Some(offer) = self.offer.take() {
-            self.say(EventType::UPDATE_COMPLETE, EventResult::SUCCESS, &offer).await;
+        self.offer = None;
+        self.tell_server().await;
+        Ok(Event::Activated)
+    }
+
+    /// Notes that the flags of what was installed are written. What the server is to hear of that is
+    /// kept in the same write, so the server hears it wherever the updater ends.
+    pub(crate) fn note_active(&mut self, installed: Installed) {
+        if !installed.is_active {
+            self.report(EventType::UPDATE_COMPLETE, EventResult::SUCCESS, &installed.version);
             if self.config.is_booted_by_people {
-                self.say(EventType::UPDATE_COMPLETE, EventResult::DEFERRED, &offer).await;
+                self.report(EventType::UPDATE_COMPLETE, EventResult::DEFERRED, &installed.version);
             }
         }
-        Ok(Event::Activated)
+        self.kept.installed = Some(Installed { is_active: true, ..installed });
+        self.kept.transfer = None;
     }
 }
 

@@ -11,13 +11,14 @@ use crate::{daemon::Updater, offer::Offer};
 impl Updater {
     /// Tells the server of a step; one that is not heard of is no reason to stop.
     pub(crate) async fn say(&mut self, kind: EventType, result: EventResult, offer: &Offer) {
-        self.kept.report(&omaha::Event {
-            kind,
-            result,
-            next_version: offer.version.clone(),
-            ..omaha::Event::default()
-        });
+        self.report(kind, result, &offer.version);
         self.tell_server().await;
+    }
+
+    /// Notes that the server is to be told of a step towards this version.
+    pub(crate) fn report(&mut self, kind: EventType, result: EventResult, version: &str) {
+        let next_version = version.to_owned();
+        self.kept.report(&omaha::Event { kind, result, next_version, ..omaha::Event::default() });
     }
 
     pub(crate) async fn report_trouble(&mut self, trouble: &Trouble) {
