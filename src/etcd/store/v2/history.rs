@@ -264,7 +264,8 @@ mod tests {
             }
             (view, head)
         };
-        assert!((20..50).contains(&left(1).0.len()));
+        // Changes 579 to 600 without three refreshes; the one before has 42 bytes.
+        assert_eq!((left(1).0.len(), left(1).1.history_bytes), (19, 969));
         for batch in [3, 40, 600] {
             assert_eq!(left(batch), left(1), "{batch} at once");
         }
