@@ -2,16 +2,15 @@
 
 use proa_etcd_api::command::{Command, command::Op};
 
-use crate::{keys, v2};
+use crate::keys;
 
-/// The stored key of the node that a command reads first, or what all versions of that user key begin
-/// with. It is a guess for [`crate::View::look_ahead`]: a wrong one costs a little time.
+/// What all versions begin with of the user key that a command reads first.
+/// It is a guess for [`crate::View::look_ahead`]: a wrong one costs a little time.
 pub fn soon_read(command: &Command) -> Option<Vec<u8>> {
     match command.op.as_ref()? {
         Op::Put(request) => Some(keys::versions_of(&request.key)),
         Op::DeleteRange(request) => Some(keys::versions_of(&request.key)),
         Op::Txn(request) => Some(keys::versions_of(&request.compare.first()?.key)),
-        Op::V2Write(request) => Some(v2::node_key(&request.path)),
         Op::Compaction(_)
         | Op::LeaseGrant(_)
         | Op::LeaseRevoke(_)
@@ -19,6 +18,7 @@ pub fn soon_read(command: &Command) -> Option<Vec<u8>> {
         | Op::Alarm(_)
         | Op::Member(_)
         | Op::Auth(_)
+        | Op::V2Write(_)
         | Op::V2Expire(_) => None,
     }
 }
@@ -27,7 +27,6 @@ pub fn soon_read(command: &Command) -> Option<Vec<u8>> {
 mod tests {
     use std::cell::RefCell;
 
-    use proa_etcd_api::command::{V2Write, v2_write::Kind};
     use proa_etcd_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, TxnRequest};
 
     use super::*;
@@ -56,7 +55,6 @@ mod tests {
             Op::Put(PutRequest { key: "a\0".into(), ..PutRequest::default() }),
             Op::DeleteRange(DeleteRangeRequest { key: "b".into(), ..DeleteRangeRequest::default() }),
             Op::Txn(TxnRequest { compare, ..TxnRequest::default() }),
-            Op::V2Write(V2Write { kind: Kind::Set as i32, path: "/1/d".into(), ..V2Write::default() }),
         ] {
             let (view, command) = (Asked::default(), Command { op: Some(op) });
             Machine::load(&view).expect("a new store").apply(&view, &mut Writes::default(), &command);

@@ -134,7 +134,7 @@ impl Writes {
     }
 
     /// What is written with `from <= key < end`, ascending.
-    pub(crate) fn range(&self, from: &[u8], end: &[u8]) -> btree_map::Range<'_, Vec<u8>, Option<Vec<u8>>> {
+    pub fn range(&self, from: &[u8], end: &[u8]) -> btree_map::Range<'_, Vec<u8>, Option<Vec<u8>>> {
         // `BTreeMap::range` panics on bounds in the wrong order.
         let end = end.max(from);
         self.puts.range::<[u8], _>((Bound::Included(from), Bound::Excluded(end)))

@@ -13,8 +13,9 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
+use super::lock;
 use crate::log::disk::{Disk as _, Files};
 
 /// Bytes that are written to the file at once.
@@ -81,7 +82,7 @@ impl Copies {
         if size > self.part_bytes || record.len() >> LENGTH_BITS > 0 {
             return None;
         }
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = lock(&self.next);
         let part = next.as_mut()?;
         if part.len() + size > self.part_bytes {
             // Of a page that is written in part, the kernel would read the rest from the disk.

@@ -6,10 +6,12 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::hint::black_box;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashTable;
 use proa_etcd_store::VERSION_SUFFIX_BYTES;
+
+use super::lock;
 
 /// Parts with a lock each, so that readers seldom meet.
 const SHARDS: usize = 16;
@@ -159,23 +161,12 @@ fn shard_of(hash: u64) -> usize {
     (hash >> 32) as usize % SHARDS
 }
 
-/// Entries are put in whole, whoever panicked.
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The bounds of the versions of user keys.
 pub(super) const VERSIONS: [&[u8]; 2] = [b"K", b"L"];
 
-/// Whether a stored key is that of a version.
-pub(super) fn is_version(key: &[u8]) -> bool {
-    key.first() == Some(&b'K')
-}
-
-/// What a stored key is about: all versions of a user key share it, and of anything else it
-/// is the whole.
+/// What the stored keys of all versions of a user key share.
 pub(super) fn subject_of(key: &[u8]) -> &[u8] {
-    if is_version(key) { &key[..key.len().saturating_sub(VERSION_SUFFIX_BYTES)] } else { key }
+    &key[..key.len().saturating_sub(VERSION_SUFFIX_BYTES)]
 }
 
 impl<'a> Known<'a> {

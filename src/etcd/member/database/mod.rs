@@ -21,10 +21,12 @@
 mod copies;
 mod entries;
 mod error;
+mod events;
 mod filling;
 mod memory;
 mod names;
 mod newest;
+mod nodes;
 mod options;
 mod replace;
 mod storage;
@@ -40,7 +42,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use proa_etcd_store::Writes;
-use proa_etcd_store::v2::EVENTS;
+use proa_etcd_store::v2::{EVENTS, NODES};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
 
@@ -146,11 +148,13 @@ impl Database {
         DatabaseView::new(self.open.clone())
     }
 
-    /// Goes on learning which keys there are, if that is worth it, with at most `budget` versions; `false` if
-    /// there is nothing to do. Only the thread that writes calls this.
-    pub fn learn_names(&self, budget: usize) -> bool {
-        let Open { newest, .. } = &*self.open;
-        newest.names.learn(newest.last_write(), |from| self.open.stored_from(from).take(budget.max(1)))
+    /// Goes on learning which keys there are, if that is worth it, or the nodes of the v2 tree, with at most
+    /// `budget` entries; `false` if there is nothing to do. Only the thread that writes calls this.
+    pub fn learn(&self, budget: usize) -> bool {
+        let (open, budget) = (&*self.open, budget.max(1));
+        let (Newest { names, nodes, .. }, last_write) = (&open.newest, open.newest.last_write());
+        names.learn(last_write, |from| open.stored_from(from).take(budget))
+            || nodes.learn(last_write, |from| open.walk(open.once(from, NODES[1]), view::entry).take(budget))
     }
 
     /// The value of `key`, as last written.
@@ -227,6 +231,11 @@ impl Database {
     }
 }
 
+/// What is known of a database is put in whole, whoever panicked.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Of the disk that has the database in the folder `path`; unknown is little.
 fn free_bytes(path: &Path) -> u64 {
     path.parent().map_or(0, |folder| Files.available_bytes(folder).unwrap_or(0))
@@ -275,18 +284,23 @@ impl Open {
     }
 
     fn writing(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.writing)
     }
 
-    /// The stored keys of all versions, from this one on. What is read is not kept.
+    /// The stored keys of all versions, from this one on.
     fn stored_from<'a>(&'a self, from: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<'a> {
+        self.walk(self.once(from, entries::VERSIONS[1]), |key, _| key.to_vec())
+    }
+
+    /// An iterator at the first key of `from..end`. What it reads is not kept.
+    fn once(&self, from: &[u8], end: &[u8]) -> Iter<'_> {
         let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(entries::VERSIONS[1]);
+        options.set_iterate_upper_bound(end);
         options.set_total_order_seek(true);
         options.fill_cache(false);
         let mut iter = self.db.raw_iterator_opt(options);
         iter.seek(from);
-        self.walk(iter, |key, _| key.to_vec())
+        iter
     }
 
     /// Goes on from where an iterator stands, taking from each place what `take` takes.

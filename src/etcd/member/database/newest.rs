@@ -4,21 +4,24 @@
 //! so does each read of one key. RocksDB finds it with an iterator that asks all files for
 //! each key. A write needs no value: the heads of all keys take little, and etcd has
 //! as much in memory of each key. Whole records are kept of keys that are read, and unless there are
-//! few, [`Copies`] of all lie in a file. A node of the v2 tree is a key with one version and an empty head.
+//! few, [`Copies`] of all lie in a file. The v2 tree has [`Nodes`] and [`Events`] for itself.
 //!
 //! An entry holds for all views that are not older than what it was taken from:
 //! each write has a number, an entry and a view have that of the last write before
 //! them, and what a write changes is changed here as part of it.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use proa_etcd_store::v2::NODES;
+use proa_etcd_store::v2::{EVENTS, EVENTS_END, NODES};
 use proa_etcd_store::{Entry, Writes, without_value};
 
-use super::DatabaseOptions;
 use super::copies::{Copies, Place};
-use super::entries::{Entries, Known, VERSIONS, is_version, subject_of};
+use super::entries::{Entries, Known, VERSIONS, subject_of};
+use super::events::Events;
 use super::names::Names;
+use super::nodes::Nodes;
+use super::{DatabaseOptions, lock};
 
 /// Longer records are left to RocksDB: finding them costs less than copying them. A value of
 /// 4 KiB lies apart from its record; what is shorter has room here with the rest of its record.
@@ -61,6 +64,9 @@ pub(super) struct Newest {
     copies_read: AtomicU64,
     /// Of which keys there may be one.
     pub names: Names,
+    /// Of the v2 tree.
+    pub nodes: Nodes,
+    events: Mutex<Events>,
     /// The write that is under way, or was last.
     write: AtomicU64,
 }
@@ -76,6 +82,8 @@ impl Newest {
             fitting_bytes: options.newest_bytes as u64 / 2,
             copies_read: AtomicU64::new(0),
             names: Names::new(options.heads_bytes / NAMES_SHARE),
+            nodes: Nodes::new(options.nodes_bytes),
+            events: Mutex::new(Events::new(options.newest_bytes)),
             write: AtomicU64::new(0),
         }
     }
@@ -94,14 +102,14 @@ impl Newest {
             return self.whole.get(subject, read).flatten().or_else(|| self.copy(subject, seen));
         }
         let (key, mut head) = self.heads.get(subject, read).flatten()?;
-        head.truncate(head_of(&key, &head).len());
+        head.truncate(without_value(&head).len());
         Some((key, head))
     }
 
     /// The same, whole, from its copy.
     fn copy(&self, subject: &[u8], seen: u64) -> Option<Entry> {
         let read = |known: Known<'_>| {
-            let place = known.record[head_of(known.key, known.record).len()..].try_into().ok()?;
+            let place = known.record[without_value(known.record).len()..].try_into().ok()?;
             (known.write <= seen).then(|| (known.key.to_vec(), Place::from_bytes(place)))
         };
         let (key, place) = self.heads.get(subject, read).flatten()?;
@@ -132,8 +140,8 @@ impl Newest {
     }
 
     /// What `heads` has of a record. It is copied if that `is_wanted`, unless there are few.
-    fn head_and_place(&self, key: &[u8], record: &[u8], is_wanted: bool) -> Vec<u8> {
-        let head = head_of(key, record);
+    fn head_and_place(&self, record: &[u8], is_wanted: bool) -> Vec<u8> {
+        let head = without_value(record);
         let is_copied = is_wanted && self.amount() != Amount::Few && head.len() < record.len();
         let place = if is_copied { self.copies.add(record) } else { None };
         [head, place.map(Place::to_bytes).as_ref().map_or(&[], |place| &place[..])].concat()
@@ -148,7 +156,7 @@ impl Newest {
     pub fn found(&self, (key, record): &Entry, seen: u64, is_whole: bool) {
         // Asked under the lock: who writes counts first and comes here afterwards.
         let is_newest = || self.last_write() == seen;
-        let head = self.head_and_place(key, record, is_whole && is_newest());
+        let head = self.head_and_place(record, is_whole && is_newest());
         self.heads.put(Known { key, record: &head, write: seen }, |is_known| {
             let is_newest = is_newest();
             if is_newest && !is_known {
@@ -161,6 +169,18 @@ impl Newest {
         }
     }
 
+    /// Keys and lengths of the events in `from..end` of a view after the write `seen`; nothing if they are not
+    /// known. A write waits until they are dropped.
+    pub fn event_lengths<'a>(
+        &'a self,
+        from: &[u8],
+        end: &[u8],
+        seen: u64,
+    ) -> Option<impl Iterator<Item = (Vec<u8>, usize)> + use<'a>> {
+        // Asked under the lock, as in `found`.
+        Events::lengths(lock(&self.events), from, end).filter(|_| self.last_write() == seen)
+    }
+
     /// Says that a write begins; its number, for [`Newest::written`].
     pub fn begin_write(&self) -> u64 {
         self.write.fetch_add(1, Ordering::AcqRel) + 1
@@ -169,9 +189,15 @@ impl Newest {
     /// Follows what the write with this number has written: versions that are newer than
     /// all before of their key, and the end of old ones.
     pub fn written(&self, writes: &Writes, number: u64) {
-        let written = |[from, end]: [&[u8]; 2]| writes.puts.range(from.to_vec()..end.to_vec());
+        let written = |[from, end]: [&[u8]; 2]| writes.range(from, end);
+        for (key, record) in written(NODES) {
+            self.nodes.put(key, record.as_deref(), number, || true);
+        }
+        for (key, event) in written([EVENTS, EVENTS_END]) {
+            lock(&self.events).written(key, event.as_ref().map(Vec::len));
+        }
         let mut last: &[u8] = &[];
-        for (key, record) in written(VERSIONS).chain(written(NODES)) {
+        for (key, record) in written(VERSIONS) {
             match record {
                 // The newest of a key comes first.
                 Some(_) if subject_of(key) == last => {}
@@ -195,29 +221,22 @@ impl Newest {
         let mut is_kept = false;
         if record.len() <= MAX_RECORD_BYTES {
             self.whole.put(known, |is_known| {
-                // Who read the last one will read this, and the next write of a node reads it.
-                is_kept = is_known || !(is_version(key) || is_many);
+                // Who read the last one will read this.
+                is_kept = is_known;
                 is_kept
             });
         } else {
             self.whole.remove(subject_of(key), |_| true);
         }
-        let head = self.head_and_place(key, record, is_many || !is_kept);
+        let head = self.head_and_place(record, is_many || !is_kept);
         self.heads.put(Known { record: &head, ..known }, |is_known| {
             if !is_known {
                 self.came(record);
-                if is_version(key) {
-                    self.names.add(subject_of(key));
-                }
+                self.names.add(subject_of(key));
             }
             true
         });
     }
-}
-
-/// What a record says beside its value.
-fn head_of<'a>(key: &[u8], record: &'a [u8]) -> &'a [u8] {
-    if is_version(key) { without_value(record) } else { &[] }
 }
 
 #[cfg(test)]
@@ -348,52 +367,27 @@ mod tests {
 
     /// A key that was read is in memory when it is written next, and not for long.
     #[test]
-    fn keys_and_nodes_that_memory_has_lost_are_read_from_their_copies() {
-        let node: fn(u8, u64) -> Vec<u8> = |key, _| [&b"Vn\0\x01/"[..], &[key]].concat();
-        for stored in [version, node] {
-            let folder = tempfile::tempdir().expect("a folder for temporary files");
-            let cache = newest(16 << 10, 1 << 20, Copies::in_parts(folder.path(), 1 << 20, 300));
-            let entry = |key, revision: u8| {
-                (stored(key, revision.into()), [vec![revision; 3], vec![key; 200]].concat())
-            };
-            let write =
-                |key, record| cache.written(&Writes { puts: [(key, record)].into() }, cache.begin_write());
-            for (key, record) in (0..=250).map(|key| entry(key, 1)) {
-                write(key, Some(record));
-            }
-            for key in 0..=250 {
-                cache.found(&entry(key, 1), cache.last_write(), true);
-                let (key, record) = entry(key, 2);
-                write(key, Some(record));
-            }
-            for want in (0..250).map(|key| entry(key, 2)) {
-                let known = |seen| cache.get(subject_of(&want.0), seen, true);
-                assert_eq!(known(cache.last_write()).as_ref(), Some(&want));
-                assert_eq!(known(251), None, "an older view has another one");
-                write(want.0.clone(), None);
-                assert_eq!(known(cache.last_write()), None);
-            }
+    fn keys_that_memory_has_lost_are_read_from_their_copies() {
+        let folder = tempfile::tempdir().expect("a folder for temporary files");
+        let cache = newest(16 << 10, 1 << 20, Copies::in_parts(folder.path(), 1 << 20, 300));
+        let entry =
+            |key, revision: u8| (version(key, revision.into()), [vec![revision; 3], vec![key; 200]].concat());
+        let write =
+            |key, record| cache.written(&Writes { puts: [(key, record)].into() }, cache.begin_write());
+        for (key, record) in (0..=250).map(|key| entry(key, 1)) {
+            write(key, Some(record));
         }
-    }
-
-    #[test]
-    fn a_node_is_known_from_its_writing_until_its_end() {
-        let cache = in_memory();
-        let node = b"Vn\0\x01/a".to_vec();
-        let write = |value: Option<Vec<u8>>| {
-            let number = cache.begin_write();
-            cache.written(&Writes { puts: [(node.clone(), value)].into() }, number);
-            number
-        };
-        for length in [9, 1, MAX_RECORD_BYTES + 1, 5] {
-            let number = write(Some(vec![7; length]));
-            // What is long is left to the database.
-            let want = (length <= MAX_RECORD_BYTES).then(|| (node.clone(), vec![7; length]));
-            assert_eq!(cache.get(&node, number, true), want, "{length} bytes");
-            // An older view has another one.
-            assert_eq!(cache.get(&node, number - 1, true), None, "{length} bytes");
+        for key in 0..=250 {
+            cache.found(&entry(key, 1), cache.last_write(), true);
+            let (key, record) = entry(key, 2);
+            write(key, Some(record));
         }
-        let number = write(None);
-        assert_eq!(cache.get(&node, number, true), None);
+        for want in (0..250).map(|key| entry(key, 2)) {
+            let known = |seen| cache.get(subject_of(&want.0), seen, true);
+            assert_eq!(known(cache.last_write()).as_ref(), Some(&want));
+            assert_eq!(known(251), None, "an older view has another one");
+            write(want.0.clone(), None);
+            assert_eq!(known(cache.last_write()), None);
+        }
     }
 }

@@ -27,7 +27,10 @@ pub struct DatabaseOptions {
     /// of them need not ask RocksDB. Up to an eighth more tells which keys are new.
     pub heads_bytes: usize,
     /// Bytes of newest versions of keys that were read; the next read need not ask RocksDB.
+    /// The lengths of the v2 tree's events may take as much.
     pub newest_bytes: usize,
+    /// Bytes of the nodes of the v2 tree, which take no more than they need.
+    pub nodes_bytes: usize,
     /// Bytes of the file with copies of newest versions; a read of one that is not in memory need
     /// not ask RocksDB.
     pub copies_bytes: u64,
@@ -101,6 +104,7 @@ impl Default for DatabaseOptions {
             block_cache_bytes: 10 << 20,
             heads_bytes: 4 << 20,
             newest_bytes: 4 << 20,
+            nodes_bytes: 4 << 20,
             copies_bytes: 0,
             max_open_files: 256,
         }
@@ -115,6 +119,8 @@ const CACHES_SHARE: u64 = 64;
 const COPIES_SHARE: u64 = 8;
 /// The part of the free space that they may take.
 const COPIES_DISK_SHARE: u64 = 16;
+/// The part of the memory that the v2 tree may take.
+const NODES_SHARE: u64 = 8;
 /// With more, a cache finds little more.
 const MOST_CACHE_BYTES: u64 = 64 << 20;
 
@@ -134,6 +140,7 @@ impl DatabaseOptions {
             heads_bytes: least.heads_bytes.max(share_of_keys),
             block_cache_bytes: least.block_cache_bytes.max(share),
             newest_bytes: least.newest_bytes.max(share),
+            nodes_bytes: least.nodes_bytes.max((bytes / NODES_SHARE) as usize),
             most_write_buffer_bytes: share,
             copies_bytes: bytes / COPIES_SHARE,
             ..least
@@ -263,12 +270,17 @@ mod tests {
     #[test]
     fn caches_grow_with_the_memory() {
         #[rustfmt::skip]
-        let cases = [("unknown", 0, [10, 4, 4]), ("small", 256, [10, 4, 8]), ("one GiB", 1 << 10, [16, 16, 32]), ("large", 1 << 20, [64, 64, 32 << 10])];
+        let cases = [
+            ("unknown", 0,       [10, 4, 4, 4]),
+            ("small",   256,     [10, 4, 8, 32]),
+            ("one GiB", 1 << 10, [16, 16, 32, 128]),
+            ("large",   1 << 20, [64, 64, 32 << 10, 128 << 10]),
+        ];
         for (name, mib, want) in cases {
-            let DatabaseOptions { block_cache_bytes, newest_bytes, heads_bytes, .. } =
+            let DatabaseOptions { block_cache_bytes, newest_bytes, heads_bytes, nodes_bytes, .. } =
                 DatabaseOptions::of_memory(mib << 20);
             assert_eq!(
-                [block_cache_bytes, newest_bytes, heads_bytes].map(|bytes| bytes >> 20),
+                [block_cache_bytes, newest_bytes, heads_bytes, nodes_bytes].map(|bytes| bytes >> 20),
                 want,
                 "{name}"
             );

@@ -34,8 +34,8 @@ pub trait Storage: Clone {
     /// See [`Database::snapshot`].
     fn snapshot(&self) -> Self::View;
 
-    /// See [`Database::learn_names`]; a database that asks no files has nothing to learn.
-    fn learn_names(&self, _budget: usize) -> bool {
+    /// See [`Database::learn`]; a database that asks no files has nothing to learn.
+    fn learn(&self, _budget: usize) -> bool {
         false
     }
 
@@ -75,8 +75,8 @@ impl Storage for Database {
         Database::snapshot(self)
     }
 
-    fn learn_names(&self, budget: usize) -> bool {
-        Database::learn_names(self, budget)
+    fn learn(&self, budget: usize) -> bool {
+        Database::learn(self, budget)
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {

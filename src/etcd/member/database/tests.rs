@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
-use proa_etcd_store::v2::EVENTS;
+use proa_etcd_store::v2::event_key;
 use proa_etcd_store::{MemView, VERSION_SUFFIX_BYTES, View, Writes};
 use proptest::prelude::*;
 use tempfile::tempdir;
@@ -191,15 +191,22 @@ fn a_damaged_block_ends_the_process_with_one_line() {
 fn events_that_go_together_leave_all_others() {
     let dir = tempdir().unwrap();
     let database = opened(&dir.path().join("db"));
-    let event = |index: u64| [EVENTS, &index.to_be_bytes()].concat();
-    let mut model = MemView::default();
+    let (mut model, mut views) = (MemView::default(), Vec::new());
     let mut write = |gone: std::ops::Range<u64>, new: std::ops::Range<u64>| {
         let mut writes = writes(&[(b"Vg", Some(b"before")), (b"Vi", Some(b"after"))]);
-        gone.for_each(|index| writes.delete(event(index)));
-        new.for_each(|index| writes.put(event(index), index.to_string().into_bytes()));
+        let [from, end] = [gone.end.max(2), 599].map(event_key);
+        gone.for_each(|index| writes.delete(event_key(index)));
+        new.for_each(|index| writes.put(event_key(index), index.to_string().into_bytes()));
         database.write(&writes);
         model.apply(&writes);
         assert_eq!(all(&database.snapshot()), all(&model));
+        // Memory has the lengths of the newest view, and the files those of the others.
+        views.push((database.snapshot(), model.clone()));
+        for (age, (view, model)) in views.iter().rev().enumerate() {
+            assert!(view.lengths(&from, &end).eq(model.lengths(&from, &end)), "{age} writes ago");
+        }
+        let newest = &database.open.newest;
+        assert!(newest.event_lengths(&from, &end, newest.last_write()).is_some());
     };
     // None, one and many; also those that were written to a file.
     for (gone, new) in [(0..0, 1..300), (1..2, 300..301), (2..200, 301..600), (200..599, 600..601)] {
@@ -236,14 +243,36 @@ fn a_restarted_database_learns_which_keys_there_are() {
 
     let database = opened(&path);
     assert_eq!(look_for(&database, 4000), (false, false), "files are asked");
-    assert!(!database.learn_names(100), "few were missed");
+    assert!(!database.learn(100), "few were missed");
     for _ in 0..MISSES {
         look_for(&database, 4000);
     }
-    let steps = (0..100).take_while(|_| database.learn_names(100)).count();
+    let steps = (0..100).take_while(|_| database.learn(100)).count();
     assert!((10..20).contains(&steps), "{steps} steps");
     assert!((0..1000).all(|key| look_for(&database, 4 * key) == (true, false)));
     assert_eq!(look_for(&database, 4000), (false, true));
+}
+
+#[test]
+fn a_restarted_database_learns_its_nodes_while_they_change() {
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("db");
+    let node = |number: u32| format!("Vn\0\x01/{number:04}").into_bytes();
+    let database = opened(&path);
+    database.write(&(0..1000).map(|number| (node(number), b"old".to_vec())).collect());
+    database.close().unwrap();
+
+    let database = opened(&path);
+    let known = |number| database.open.newest.nodes.get(&node(number), database.open.newest.last_write());
+    assert!(database.learn(100));
+    assert_eq!([99, 100].map(known), [Some(b"old".to_vec()), None]);
+    // Two that were learnt, and two that were not.
+    let new = Some(&b"new"[..]);
+    database.write(&writes(&[(&node(1), new), (&node(2), None), (&node(501), new), (&node(502), None)]));
+    assert_eq!((0..100).take_while(|_| database.learn(100)).count(), 9);
+    for number in 0..1000 {
+        assert_eq!(known(number), database.get(&node(number)), "{number}");
+    }
 }
 
 /// Keys of few shapes, so that ranges meet them: versions of escaped user
@@ -402,7 +431,7 @@ proptest! {
             }
             database.write(&writes);
             model.apply(&writes);
-            database.learn_names(1);
+            database.learn(1);
             views.push((database.snapshot(), model.clone()));
             for (view, model) in &views {
                 for (from, end) in (0..3).map(range) {

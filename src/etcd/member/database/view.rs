@@ -88,24 +88,32 @@ impl DatabaseView {
         if is_newest { self.newest(from, end, is_whole) } else { self.look_for(from, end, is_whole) }
     }
 
+    /// What is in memory, or what the database has, which then is there.
     fn newest(&self, prefix: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
-        self.known_or(prefix, is_whole, || {
-            let State { open, write, .. } = &*self.state;
-            // What is known by its place is read, which takes less than to look for it.
-            let head = if is_whole { open.newest.get(prefix, *write, false) } else { None };
-            let read = head.and_then(|(key, _)| self.read_once(&key).map(|record| (key, record)));
-            if read.is_some() {
-                return read;
-            }
-            if open.newest.names.lacks(prefix, *write) {
-                return None;
-            }
-            let found = self.look_for_newest(prefix, end, is_whole);
-            if found.is_none() {
-                open.newest.names.missed();
-            }
-            found
+        let (newest, seen) = (&self.state.open.newest, self.state.write);
+        newest.get(prefix, seen, is_whole).or_else(|| {
+            let found = self.stored_newest(prefix, end, is_whole)?;
+            newest.found(&found, seen, is_whole);
+            Some(found)
         })
+    }
+
+    fn stored_newest(&self, prefix: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
+        let State { open, write, .. } = &*self.state;
+        // What is known by its place is read, which takes less than to look for it.
+        let head = if is_whole { open.newest.get(prefix, *write, false) } else { None };
+        let read = head.and_then(|(key, _)| self.read_once(&key).map(|record| (key, record)));
+        if read.is_some() {
+            return read;
+        }
+        if open.newest.names.lacks(prefix, *write) {
+            return None;
+        }
+        let found = self.look_for_newest(prefix, end, is_whole);
+        if found.is_none() {
+            open.newest.names.missed();
+        }
+        found
     }
 
     fn look_for_newest(&self, prefix: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
@@ -123,22 +131,6 @@ impl DatabaseView {
         });
         iter.seek(prefix);
         self.found_by(iter, is_whole)
-    }
-
-    /// What is in memory, or what `find` finds, which then is there.
-    fn known_or(
-        &self,
-        subject: &[u8],
-        is_whole: bool,
-        find: impl FnOnce() -> Option<Entry>,
-    ) -> Option<Entry> {
-        let State { open, write, .. } = &*self.state;
-        if let Some(known) = open.newest.get(subject, *write, is_whole) {
-            return Some(known);
-        }
-        let found = find()?;
-        open.newest.found(&found, *write, is_whole);
-        Some(found)
     }
 
     fn read(&self, key: &[u8]) -> Option<Vec<u8>> {
@@ -169,7 +161,7 @@ impl DatabaseView {
     }
 }
 
-fn entry(key: &[u8], iter: &Iter<'_>) -> Entry {
+pub(super) fn entry(key: &[u8], iter: &Iter<'_>) -> Entry {
     (key.to_vec(), iter.value().unwrap_or_default().to_vec())
 }
 
@@ -178,7 +170,12 @@ impl View for DatabaseView {
         if !key.starts_with(NODES[0]) {
             return self.read(key);
         }
-        self.known_or(key, true, || Some((key.to_vec(), self.read_once(key)?))).map(|(_, record)| record)
+        let (newest, seen) = (&self.state.open.newest, self.state.write);
+        newest.nodes.get(key, seen).or_else(|| {
+            let record = self.read_once(key)?;
+            newest.nodes.put(key, Some(&record), seen, || newest.last_write() == seen);
+            Some(record)
+        })
     }
 
     fn scan<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Entry> + 'a> {
@@ -198,6 +195,9 @@ impl View for DatabaseView {
     }
 
     fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
+        if let Some(known) = self.state.open.newest.event_lengths(from, end, self.state.write) {
+            return Box::new(known);
+        }
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         options.set_readahead_size(LAST_READ_BYTES);

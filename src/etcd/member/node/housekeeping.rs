@@ -16,7 +16,7 @@ pub(super) const SCRUB_BUDGET: usize = 32;
 /// load there is no idle moment, and what is given up must not grow faster than
 /// it is cleared away.
 const SCRUB_WITH_BATCH: usize = 32;
-/// Versions whose keys are learnt at once while nobody waits: some 0.1 ms.
+/// Entries that are learnt at once while nobody waits: some 0.1 ms.
 const LEARN_BUDGET: usize = 256;
 /// The same after a batch, for each record that it wrote.
 const LEARN_WITH_RECORD: usize = 8;
@@ -89,13 +89,13 @@ impl<S: Storage> Applier<S> {
 
     /// A step of what can wait; `false` when all is done.
     pub(super) fn idle_step(&mut self) -> bool {
-        self.scrub_step(SCRUB_BUDGET) || self.database().learn_names(LEARN_BUDGET)
+        self.scrub_step(SCRUB_BUDGET) || self.database().learn(LEARN_BUDGET)
     }
 
     /// The same after a batch, of as much as it was.
     pub(super) fn step_after(&mut self, revisions: i64, records: usize) {
         self.scrub_step(SCRUB_WITH_BATCH + 2 * usize::try_from(revisions).unwrap_or(0));
-        self.database().learn_names(LEARN_WITH_RECORD * records);
+        self.database().learn(LEARN_WITH_RECORD * records);
     }
 
     /// One step of removing what compactions gave up; `false` when all is done.

@@ -100,7 +100,7 @@ pub fn past(
     }
     let mut past = Past { events: Vec::new(), next: from.max(head.index + 1) };
     let kept = keys::event(from.max(head.floor));
-    for (seen, (key, stored)) in view.scan(&kept, keys::HISTORY_END).enumerate() {
+    for (seen, (key, stored)) in view.scan(&kept, keys::EVENTS_END).enumerate() {
         let index = keys::split_event(&key).expect(READABLE);
         if seen >= looked_at || past.events.len() >= wanted {
             past.next = index;

@@ -16,10 +16,11 @@ use proa_etcd_api::v2::path;
 pub const HEAD: &[u8] = b"Vi";
 pub const ALL: &[u8] = b"V";
 pub const ALL_END: &[u8] = b"W";
-pub const HISTORY_END: &[u8] = b"Vi";
 /// What the keys of all events begin with. The oldest go first: between those that one batch
 /// deletes there is none that stays.
 pub const EVENTS: &[u8] = b"Vh";
+/// The first key after those of all events.
+pub const EVENTS_END: &[u8] = b"Vi";
 /// The bounds of the nodes.
 pub const NODES: [&[u8]; 2] = [b"Vn", b"Vo"];
 pub const EXPIRIES: &[u8] = b"Vt";
