@@ -54,7 +54,7 @@ steps() {
     case $1 in
     RocksDB)
         work=$(newest "$cache_root/rocksdb-build.*")
-        echo "$(find "$work/target" -name '*together-*.o' | wc -l)" "$(find "$work/crate/rocksdb" -name 'together-*.cc' | wc -l)"
+        echo "$(find "$work/target" -name '*.o' | grep -cE '(small|fast)-..\.o$')" "$(wc -l <"$work/crate/rocksdb_lib_sources.txt")"
         ;;
     # make says a line a file, and so many for this configuration.
     kernel)
