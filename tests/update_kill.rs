@@ -101,12 +101,9 @@ fn memory_does_not_grow_with_the_system() {
         let release = publisher.release(&data, None, &Wish::default());
         let machine = Machine::new(&folder.path().join("machine"), mib + 4, &publisher, &start);
         let mut engine = machine.start(&Server::honest(release.clone()), &[]);
-        let mut peak = 0;
-        engine.wait_for("the update", |engine| {
-            peak = peak.max(engine.anonymous_kib().unwrap_or(0));
-            machine.is_updated()
-        });
-        engine.kill().expect("it still runs");
+        engine.wait_for("the update", |_| machine.is_updated());
+        let peak = engine.anonymous_peak_kib().expect("it still runs");
+        drop(engine);
         machine.assert_updated(&release);
         peak
     };

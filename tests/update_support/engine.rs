@@ -13,6 +13,8 @@ use super::PATIENCE;
 pub struct Engine {
     pub(super) child: Child,
     pub(super) log: PathBuf,
+    /// See [`Engine::anonymous_peak_kib`].
+    pub(super) seen_kib: u64,
 }
 
 impl Engine {
@@ -22,17 +24,19 @@ impl Engine {
 
     /// The most memory that it had so far, in KiB.
     ///
-    /// Of a binary that is not the released one its own pages do not count: it is
+    /// Of a binary that is not the released one the pages of files do not count: it is
     /// ten times as large, and most of what is touched of it is for debuggers.
     pub fn peak_kib(&self) -> Option<u64> {
-        let of_the_binary = if std::env::var_os("PROA_BIN").is_some() { 0 } else { self.own_pages_kib()? };
-        Some(self.status_kib("VmHWM:")?.saturating_sub(of_the_binary))
+        match std::env::var_os("PROA_BIN") {
+            Some(_) => self.status_kib("VmHWM:"),
+            None => self.anonymous_peak_kib(),
+        }
     }
 
-    /// The memory that it has now, in KiB, without the pages of files: how many of those it has is
-    /// up to the kernel, too.
-    pub fn anonymous_kib(&self) -> Option<u64> {
-        self.status_kib("RssAnon:")
+    /// The most memory without the pages of files, in KiB: how many of those it has is up to the kernel,
+    /// too. The kernel keeps no such peak, so this is of now and of each look while it was waited for.
+    pub fn anonymous_peak_kib(&self) -> Option<u64> {
+        Some(self.status_kib("RssAnon:")?.max(self.seen_kib))
     }
 
     /// A figure of the kernel's about it. Source: proc(5), `status`.
@@ -40,22 +44,6 @@ impl Engine {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.trim().trim_end_matches(" kB").parse().ok()
-    }
-
-    /// What it has in memory of its binary's file, those pages included that it has written to.
-    fn own_pages_kib(&self) -> Option<u64> {
-        let folder = PathBuf::from(format!("/proc/{}", self.child.id()));
-        let binary = fs::read_link(folder.join("exe")).ok()?.display().to_string();
-        let (mut is_own, mut kib) = (false, 0);
-        // Source: proc(5). A mapping has a line that ends with its file, and below it one for each figure.
-        for line in fs::read_to_string(folder.join("smaps")).ok()?.lines() {
-            match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["Rss:", size, _] if is_own => kib += size.parse::<u64>().ok()?,
-                [name, ..] if name.ends_with(':') => {}
-                _ => is_own = line.ends_with(&binary),
-            }
-        }
-        Some(kib)
     }
 
     /// Seconds that it had of a processor, for itself and in the kernel.
@@ -84,6 +72,7 @@ impl Engine {
     pub fn wait_for(&mut self, what: &str, mut look: impl FnMut(&Self) -> bool) {
         let begun = Instant::now();
         while !look(self) {
+            self.seen_kib = self.anonymous_peak_kib().unwrap_or(self.seen_kib);
             let ended = self.child.try_wait().unwrap();
             assert!(ended.is_none(), "{what}: update_engine ended with {ended:?}:\n{}", self.log());
             assert!(begun.elapsed() < PATIENCE, "waited too long for {what}:\n{}", self.log());

@@ -434,7 +434,7 @@ impl Machine {
             .stderr(File::create(&log).unwrap())
             .spawn()
             .unwrap();
-        Engine { child, log }
+        Engine { child, log, seen_kib: 0 }
     }
 
     /// Whether the updater says that the new release boots next.
