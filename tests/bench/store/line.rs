@@ -18,8 +18,9 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const PREFIX_BYTES: usize = 5;
 /// More than an answer of the v2 API has.
 const MOST_HEADERS: usize = 32;
-/// How often a request is made that fills a store, and the pause in between.
-const TRIES: usize = 20;
+/// How often a request is made that fills a store, and the pause in between. A member of etcd that has
+/// fallen behind refuses its clients until those of the others are done, which takes minutes.
+const TRIES: usize = 900;
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 async fn connect(url: &str) -> TcpStream {
