@@ -6,6 +6,7 @@
 mod etcd;
 mod process;
 
+use std::collections::HashSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -27,16 +28,40 @@ fn put(url: &str) -> Option<()> {
     answer.contains(" 200 OK").then_some(())
 }
 
-/// A line of strace as a letter: a write to the log, the end of its sync, an answer.
-fn letter(line: &str) -> Option<char> {
-    let is_log = line.contains(".wal>");
-    if line.contains("pwrite64(") && is_log {
-        Some('w')
-    } else if line.contains("fdatasync") && (is_log || line.contains("resumed")) && line.ends_with("= 0") {
-        Some('s')
-    } else {
-        line.contains(" 200 OK").then_some('a')
-    }
+/// A trace as letters: `w` is a write to the log, `s` the end of its sync, `a` an answer.
+///
+/// If another thread makes a call meanwhile, a call has two lines, and only the first names its file.
+fn letters(trace: &str) -> String {
+    let mut syncs_log = HashSet::new();
+    let letter = |line| {
+        let (thread, call) = str::split_once(line, ' ')?;
+        let is_log = call.contains(".wal>");
+        if call.contains("fdatasync(") && is_log {
+            syncs_log.insert(thread);
+        }
+        if call.contains("fdatasync") && call.ends_with("= 0") {
+            syncs_log.remove(thread).then_some('s')
+        } else if call.contains("pwrite64(") {
+            is_log.then_some('w')
+        } else {
+            call.contains(" 200 OK").then_some('a')
+        }
+    };
+    trace.lines().filter_map(letter).collect()
+}
+
+#[test]
+fn the_sync_of_another_file_is_none_of_the_log() {
+    let trace = r#"
+7 fdatasync(9</log/new-0.spare> <unfinished ...>
+8 pwrite64(5</log/01.wal>, "..", 4096, 0) = 4096
+8 fdatasync(5</log/01.wal> <unfinished ...>
+7 <... fdatasync resumed>) = 0
+9 writev(6<socket:[1]>, [{iov_base="HTTP/1.0 200 OK", iov_len=15}], 1) = 15
+8 <... fdatasync resumed>) = 0
+8 fdatasync(9</log/new-0.spare>) = 0
+8 fdatasync(5</log/01.wal>) = 0"#;
+    assert_eq!(letters(trace), "wass");
 }
 
 #[test]
@@ -62,7 +87,7 @@ fn each_put_of_one_client_is_synced_once_before_it_is_answered() {
         put(&member.client_url).unwrap();
     }
     let seen = wait_for("all answers in the trace", || {
-        let seen: String = std::fs::read_to_string(&calls).unwrap().lines().filter_map(letter).collect();
+        let seen = letters(&std::fs::read_to_string(&calls).unwrap());
         (seen.matches('a').count() >= 5 + PUTS).then_some(seen)
     });
     assert!(seen.contains(&"wsa".repeat(PUTS)), "{seen}");
