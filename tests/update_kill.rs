@@ -183,14 +183,19 @@ fn a_difference_to_the_running_system_makes_the_same_slot() {
     assert_eq!(server.fetched(WHOLE), 0, "no kill makes it take the whole");
 }
 
+/// A machine with a small system, and the next release for it.
+fn small_update(folder: &Path) -> (Machine, Release) {
+    let publisher = Publisher::new(&folder.join("keys"));
+    let release = publisher.release(&system(MIB, 2), None, &Wish::default());
+    (Machine::new(&folder.join("machine"), 4, &publisher, &system(MIB, 1)), release)
+}
+
 /// A kill while the flags were written can leave one copy of the partition table as
 /// it was before.
 #[test]
 fn a_start_mends_the_copy_of_the_table_that_is_behind() {
     let folder = tempfile::tempdir().unwrap();
-    let publisher = Publisher::new(&folder.path().join("keys"));
-    let release = publisher.release(&system(MIB, 2), None, &Wish::default());
-    let machine = Machine::new(&folder.path().join("machine"), 4, &publisher, &system(MIB, 1));
+    let (machine, release) = small_update(folder.path());
     let server = Server::honest(release.clone());
     let at = fs::metadata(&machine.disk).unwrap().len() - 33 * 512;
     let backup = || fs::read(&machine.disk).unwrap().split_off(at as usize);
@@ -213,9 +218,7 @@ fn a_start_mends_the_copy_of_the_table_that_is_behind() {
 #[test]
 fn a_start_tells_the_server_of_an_update_that_it_finds_complete() {
     let folder = tempfile::tempdir().unwrap();
-    let publisher = Publisher::new(&folder.path().join("keys"));
-    let release = publisher.release(&system(MIB, 2), None, &Wish::default());
-    let machine = Machine::new(&folder.path().join("machine"), 4, &publisher, &system(MIB, 1));
+    let (machine, release) = small_update(folder.path());
     let state = machine.folder.join("state/state.json");
     let kept = || Kept::parse(&fs::read(&state).unwrap()).unwrap();
     // What a server hears from a start until nothing is left to tell.
