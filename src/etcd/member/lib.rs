@@ -13,9 +13,16 @@ pub mod snapshot;
 pub mod tls;
 pub mod watch;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 /// The version of etcd whose protocol is spoken; clients ask for it.
 ///
 /// It is the release whose answers ours are: since then members are listed to users alone.
 pub const PROTOCOL_VERSION: &str = "3.5.28";
 /// The version of the cluster as a whole.
 pub const CLUSTER_VERSION: &str = "3.5.0";
+
+/// Locks, also if the last holder panicked: what is guarded here is replaced whole, and never half done.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 
-use super::lock;
+use crate::lock;
 use crate::log::disk::{Disk as _, Files};
 
 /// Bytes that are written to the file at once.

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 use hashbrown::HashTable;
 use proa_etcd_store::VERSION_SUFFIX_BYTES;
 
-use super::lock;
+use crate::lock;
 
 /// Parts with a lock each, so that readers seldom meet.
 const SHARDS: usize = 16;

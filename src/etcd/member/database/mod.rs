@@ -38,7 +38,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use proa_etcd_store::Writes;
@@ -46,6 +46,7 @@ use proa_etcd_store::v2::{EVENTS, NODES};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
 
+use crate::lock;
 use crate::log::disk::{Disk as _, Files};
 use crate::metrics::METRICS;
 use copies::Copies;
@@ -229,11 +230,6 @@ impl Database {
             None => Err(DatabaseError::InUse { path }),
         }
     }
-}
-
-/// What is known of a database is put in whole, whoever panicked.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Of the disk that has the database in the folder `path`; unknown is little.

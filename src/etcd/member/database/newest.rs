@@ -16,12 +16,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use proa_etcd_store::v2::{EVENTS, EVENTS_END, NODES};
 use proa_etcd_store::{Entry, Writes, without_value};
 
+use super::DatabaseOptions;
 use super::copies::{Copies, Place};
 use super::entries::{Entries, Known, VERSIONS, subject_of};
 use super::events::Events;
 use super::names::Names;
 use super::nodes::Nodes;
-use super::{DatabaseOptions, lock};
+use crate::lock;
 
 /// Longer records are left to RocksDB: finding them costs less than copying them. A value of
 /// 4 KiB lies apart from its record; what is shorter has room here with the rest of its record.

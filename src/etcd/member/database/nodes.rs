@@ -11,7 +11,7 @@ use hashbrown::HashTable;
 use proa_etcd_store::Entry;
 use proa_etcd_store::v2::NODES;
 
-use super::lock;
+use crate::lock;
 
 /// Parts with a lock each. A part of millions of nodes moves to a larger table in milliseconds.
 const SHARDS: usize = 64;

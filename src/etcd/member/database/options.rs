@@ -95,8 +95,8 @@ const DELETIONS_OF: usize = 1_024;
 const DELETIONS: usize = 512;
 
 impl Default for DatabaseOptions {
-    /// 2 × 8 MiB of buffers, seldom 4, 10 MiB of blocks and 8 of newest versions: 34 to
-    /// 50 MiB of a machine that has 256 for everything.
+    /// 2 × 8 MiB of buffers, seldom 4, 10 MiB of blocks, 8 of newest versions and up to 8 of the
+    /// v2 tree and its events: 34 to 58 MiB of a machine that has 256 for everything.
     fn default() -> Self {
         Self {
             write_buffer_bytes: 8 << 20,

@@ -22,10 +22,11 @@ use super::meta;
 use super::nearby::Jobs;
 use super::outbox::Outbox;
 use super::pace::Turn;
-use super::shared::{Installed, Shared, ToCore, Waiter, lock};
+use super::shared::{Installed, Shared, ToCore, Waiter};
 use super::types::{AuthStamp, MembersChanged, ReadView, TokenGranted, V2Applied};
 use super::writer::ToWriter;
 use crate::database::{DatabaseError, Staged, Storage};
+use crate::lock;
 use crate::metrics::{METRICS, SLOW_APPLY, add};
 
 /// How long nothing may come before the applier tidies up.

@@ -11,8 +11,9 @@ use proa_etcd_api::EtcdError;
 use proa_etcd_api::etcdserverpb::{Member, MemberListResponse};
 use prost::Message as _;
 
-use super::shared::{Shared, ToCore, lock};
+use super::shared::{Shared, ToCore};
 use super::types::{MemberChange, MembersChanged};
+use crate::lock;
 use crate::peer::frame::Frame;
 use crate::peer::wire::{put_bytes, put_number, take_byte, take_bytes, take_number};
 

@@ -8,8 +8,8 @@ use proa_etcd_replica::{ProposeError, Role};
 
 use super::core::Core;
 use super::membership::Membership;
-use super::shared::lock;
 use super::types::{MemberChange, MembersChanged};
+use crate::lock;
 use crate::metrics::{METRICS, add};
 
 /// Changes that wait for the one before them; each takes one round through the

@@ -12,7 +12,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot::Sender;
 
-use super::shared::lock;
+use crate::lock;
 
 /// Who waits, and for what.
 type Answers<T> = Vec<(Sender<T>, T)>;

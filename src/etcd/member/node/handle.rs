@@ -19,12 +19,13 @@ use super::boot::boot;
 use super::error::NodeError;
 use super::meta::Identity;
 use super::nearby::Others;
-use super::shared::{Shared, ToCore, lock};
+use super::shared::{Shared, ToCore};
 use super::types::{
     Answerer, AuthStamp, EventSink, MemberChange, MembersChanged, NodeConfig, ReadView, Status, TokenSink,
     V2Sink,
 };
 use super::{applier, ask, writer};
+use crate::lock;
 use crate::metrics::{METRICS, add};
 use crate::peer::{Peers, PeersConfig};
 

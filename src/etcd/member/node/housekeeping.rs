@@ -5,9 +5,9 @@ use proa_etcd_store::scrub;
 
 use super::applier::Applier;
 use super::meta;
-use super::shared::lock;
 use super::writer::ToWriter;
 use crate::database::Storage;
+use crate::lock;
 
 /// Entries of a scrub step while nobody waits: about a millisecond even where each
 /// of them lies in a block of its own, for whoever comes meanwhile.

@@ -11,7 +11,7 @@ use proa_etcd_replica::{Role, Standing};
 use prost::Message as _;
 
 use super::core::Core;
-use super::shared::lock;
+use crate::lock;
 use crate::peer::frame::Frame;
 
 /// Proposals in one entry, and their bytes.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::changes::ChangeDone;
 use super::courier::Courier;
 use super::pace::Pace;
 use super::types::{Answerer, AuthStamp, EventSink, MemberChange, ReadView, Status, TokenSink, V2Sink};
+use crate::lock;
 use crate::peer::{Incoming, Peers};
 
 /// An answer somebody waits for.
@@ -86,12 +87,6 @@ pub(super) struct Shared {
     pub(super) threads: Mutex<Vec<JoinHandle<()>>>,
     /// What a proposal may take, in milliseconds.
     pub(super) request_timeout_ms: u64,
-}
-
-/// Locks; a poisoned lock is one whose holder panicked, and what it guards is
-/// replaced whole, so it is never half done.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The current read view; empty only while a snapshot replaces the database.

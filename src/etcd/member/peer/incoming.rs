@@ -15,8 +15,9 @@ use tokio::time::timeout;
 use super::frame::{Frame, HANDSHAKE_BYTES, Handshake, MAGIC, MAX_FRAME_BYTES, Purpose, Verdict};
 use super::question;
 use super::snapshot::{self, Receiving};
-use super::{Incoming, Shared, lock, web};
+use super::{Incoming, Shared, web};
 use crate::listener::Listener;
+use crate::lock;
 use crate::metrics::METRICS;
 use crate::tls::{Caller, ServerTls};
 

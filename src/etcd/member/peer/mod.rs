@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use proa_etcd_api::url::Url;
@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::database::CopiedFile;
 use crate::listener::Listen;
+use crate::lock;
 use crate::tls::{Gate, PeerTls, ServerTls};
 use frame::{Frame, Handshake, Purpose};
 use queue::Queue;
@@ -128,10 +129,6 @@ struct Link {
     queue: Arc<Queue>,
     urls: watch::Sender<Vec<String>>,
     task: tokio::task::AbortHandle,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Peers {

@@ -9,8 +9,9 @@ use proa_etcd_api::etcdserverpb::{CompactionRequest, Member};
 
 use super::plan::MS;
 use super::world::{Event, World};
+use crate::lock;
 use crate::node::meta::Identity;
-use crate::node::shared::{ToCore, lock};
+use crate::node::shared::ToCore;
 use crate::node::types::{MemberChange, MembersChanged};
 
 /// A change that was asked for.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::plan::{Fault, MS, SECOND};
 use super::world::{Event, World, sorted};
-use crate::node::shared::lock;
+use crate::lock;
 use proa_etcd_store::hash_kv;
 
 /// How long members have, once all is well, to agree.

@@ -22,13 +22,14 @@ use super::disk::SimDisk;
 use super::network::SimOutbox;
 use super::random::Random;
 use super::{Planted, Scale};
+use crate::lock;
 use crate::log::Log;
 use crate::node::NodeConfig;
 use crate::node::applier::ToApplier;
 use crate::node::assemble::{Threads, World, assemble, share};
 use crate::node::boot::{first_state, match_up};
 use crate::node::meta::{self, Identity, Layout};
-use crate::node::shared::{Installed, Shared, ToCore, lock};
+use crate::node::shared::{Installed, Shared, ToCore};
 use crate::node::types::Bootstrap;
 use crate::node::writer::ToWriter;
 

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use super::plan::{Fault, Plan, SECOND};
 use super::world::World;
 use super::{Counts, Planted, history, watching};
-use crate::node::shared::{ToCore, lock};
+use crate::lock;
+use crate::node::shared::ToCore;
 use crate::node::types::MemberChange;
 
 const PLANTED: [Planted; 5] = [
