@@ -1,5 +1,6 @@
 //! Forms and queries, read as Go's `net/url` reads them.
 
+use memchr::{memchr, memchr_iter, memchr2};
 use prost::bytes::Bytes;
 
 use super::{V2Code, V2Error};
@@ -16,7 +17,10 @@ impl Form {
     pub fn parse(body: &Bytes, query: &Bytes) -> Result<Self, V2Error> {
         let mut fields = Vec::new();
         for part in [body, query] {
-            for pair in part.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
+            let mut next = 0;
+            let ends = memchr_iter(b'&', part).chain([part.len()]);
+            let pairs = ends.map(|end| &part[std::mem::replace(&mut next, end + 1)..end]);
+            for pair in pairs.filter(|pair| !pair.is_empty()) {
                 fields.push(field(part, pair).map_err(|why| V2Error::of_request(V2Code::InvalidForm, why))?);
             }
         }
@@ -65,14 +69,14 @@ impl Form {
 
 /// Reads a pair of `part`. A value without escapes stays where it is.
 fn field(part: &Bytes, pair: &[u8]) -> Result<(Bytes, Bytes), String> {
-    if pair.contains(&b';') {
+    if memchr(b';', pair).is_some() {
         return Err("invalid semicolon separator in query".to_owned());
     }
     let (key, value) = match pair.iter().position(|byte| *byte == b'=') {
         Some(at) => (&pair[..at], &pair[at + 1..]),
         None => (pair, &b""[..]),
     };
-    let unescaped = |text: &[u8]| match text.iter().all(|byte| is_plain(*byte, Plus::IsSpace)) {
+    let unescaped = |text: &[u8]| match plain_bytes(text, Plus::IsSpace) == text.len() {
         true => Ok(part.slice_ref(text)),
         false => unescape(text, Plus::IsSpace).map(Bytes::from),
     };
@@ -88,8 +92,13 @@ pub enum Plus {
     IsPlus,
 }
 
-fn is_plain(byte: u8, plus: Plus) -> bool {
-    byte != b'%' && (byte != b'+' || plus == Plus::IsPlus)
+/// How many bytes at the beginning stand for themselves.
+fn plain_bytes(text: &[u8], plus: Plus) -> usize {
+    let escape = match plus {
+        Plus::IsSpace => memchr2(b'%', b'+', text),
+        Plus::IsPlus => memchr(b'%', text),
+    };
+    escape.unwrap_or(text.len())
 }
 
 /// Turns `%41` into `A`.
@@ -101,7 +110,7 @@ pub fn unescape(text: &[u8], plus: Plus) -> Result<Vec<u8>, String> {
     let mut rest = text;
     loop {
         // Most text is plain from one end to the other.
-        let plain = rest.iter().position(|byte| !is_plain(*byte, plus)).unwrap_or(rest.len());
+        let plain = plain_bytes(rest, plus);
         out.extend_from_slice(&rest[..plain]);
         rest = &rest[plain..];
         let digit = |at: usize| rest.get(at).and_then(|byte| char::from(*byte).to_digit(16));
@@ -134,7 +143,7 @@ mod tests {
 
     #[test]
     fn the_body_wins_over_the_query() {
-        let form = parse("value=a+b%2B&x", "value=c&ttl=5").unwrap();
+        let form = parse("value=a+b%2B&&x", "&value=c&ttl=5&").unwrap();
         assert_eq!(form.get("value"), Some(&Bytes::from_static(b"a b+")));
         assert_eq!((form.get("x"), form.get("y")), (Some(&Bytes::new()), None));
         assert_eq!(form.number("ttl", V2Code::TtlNotANumber), Ok(5));

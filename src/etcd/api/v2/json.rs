@@ -72,7 +72,7 @@ fn push_node(out: &mut Vec<u8>, node: &V2Node, prefix: &[u8]) {
         push_text(fields.field("expiration"), time.as_bytes());
     }
     if node.ttl_s != 0 {
-        fields.field("ttl").extend_from_slice(node.ttl_s.to_string().as_bytes());
+        fields.field("ttl").extend_from_slice(itoa::Buffer::new().format(node.ttl_s).as_bytes());
     }
     if !node.nodes.is_empty() {
         let out = fields.field("nodes");
@@ -84,7 +84,7 @@ fn push_node(out: &mut Vec<u8>, node: &V2Node, prefix: &[u8]) {
     }
     for (name, index) in [("modifiedIndex", node.modified_index), ("createdIndex", node.created_index)] {
         if index != 0 {
-            fields.field(name).extend_from_slice(index.to_string().as_bytes());
+            fields.field(name).extend_from_slice(itoa::Buffer::new().format(index).as_bytes());
         }
     }
     fields.end();
@@ -99,7 +99,9 @@ impl Fields<'_> {
     fn field(&mut self, name: &str) -> &mut Vec<u8> {
         self.out.push(self.next);
         self.next = b',';
-        ["\"", name, "\":"].iter().for_each(|part| self.out.extend_from_slice(part.as_bytes()));
+        self.out.push(b'"');
+        self.out.extend_from_slice(name.as_bytes());
+        self.out.extend_from_slice(b"\":");
         self.out
     }
 
@@ -118,7 +120,7 @@ impl Fields<'_> {
 pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
     // Most text is plain from one end to the other.
-    let plain = text.iter().position(|byte| !IS_PLAIN[usize::from(*byte)]).unwrap_or(text.len());
+    let plain = plain_bytes(text);
     out.extend_from_slice(&text[..plain]);
     for chunk in text[plain..].utf8_chunks() {
         for piece in chunk.valid().split_inclusive(is_escaped) {
@@ -141,18 +143,20 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
-/// The bytes that are written as they are.
-const IS_PLAIN: [bool; 256] = {
-    let mut is_plain = [false; 256];
-    let mut byte = 0_u8;
-    while byte.is_ascii() {
-        is_plain[byte as usize] = !is_escaped(byte as char);
-        byte += 1;
-    }
-    is_plain
-};
+/// How many bytes at the beginning are ASCII and are written as they are.
+fn plain_bytes(text: &[u8]) -> usize {
+    const AT_ONCE: usize = 16;
+    // Without a branch: then the processor compares all bytes of a block at once.
+    let is_plain = |&byte: &u8| {
+        let is_markup = (byte == b'<') | (byte == b'>') | (byte == b'&');
+        (byte.cast_signed() >= 0x20) & (byte != b'"') & (byte != b'\\') & !is_markup
+    };
+    let is_all_plain = |block: &&[u8; AT_ONCE]| block.iter().fold(true, |all, byte| all & is_plain(byte));
+    let in_blocks = AT_ONCE * text.as_chunks().0.iter().take_while(is_all_plain).count();
+    in_blocks + text[in_blocks..].iter().take_while(|byte| is_plain(byte)).count()
+}
 
-const fn is_escaped(char: char) -> bool {
+fn is_escaped(char: char) -> bool {
     matches!(char, '"' | '\\' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..='\x1F')
 }
 
@@ -225,6 +229,16 @@ mod tests {
         out.clear();
         push_text(&mut out, b"\xff\xfea\xe2\x82");
         assert_eq!(text(&out), r#""\ufffd\ufffda\ufffd\ufffd""#);
+    }
+
+    #[test]
+    fn each_byte_that_needs_a_look_is_found_at_any_place() {
+        for (byte, place) in (0..=u8::MAX).flat_map(|byte| (0..40).map(move |place| (byte, place))) {
+            let mut text = [b'a'; 40];
+            text[place] = byte;
+            let is_plain = byte.is_ascii() && !is_escaped(char::from(byte));
+            assert_eq!(plain_bytes(&text), if is_plain { 40 } else { place }, "{byte} at {place}");
+        }
     }
 
     #[test]
