@@ -2,6 +2,7 @@
 //! users, proxies, settings.
 
 mod air;
+mod alarm;
 pub mod auth;
 mod authority;
 mod compaction;

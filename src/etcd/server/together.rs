@@ -106,6 +106,10 @@ impl<'a, C: Future> Together<'a, C> {
         let mut context = Context::from_waker(&self.wakers[1]);
         for _ in 0..MOST_ROUNDS {
             bell.listen();
+            // With HTTP/1 there are never any.
+            if self.running.is_empty() {
+                return;
+            }
             while let Poll::Ready(Some(())) = self.running.poll_next_unpin(&mut context) {}
             if !bell.has_rung() {
                 return;
