@@ -47,7 +47,7 @@ pub struct Outcome {
     /// for long.
     pub events: Vec<Event>,
     /// What v2 watchers are to see, by ascending index.
-    pub v2_events: Vec<V2Event>,
+    pub v2_events: Vec<Arc<V2Event>>,
 }
 
 impl Outcome {
@@ -73,7 +73,7 @@ pub enum Reply {
     /// A member's name and URLs were recorded.
     Member,
     /// The v2 tree was changed, or refused to be.
-    V2(Result<V2Event, V2Error>),
+    V2(Result<Arc<V2Event>, V2Error>),
     /// So many v2 nodes were ended.
     V2Expired(usize),
     /// An empty command did nothing.
@@ -198,7 +198,7 @@ impl Machine {
             Op::Member(member) => crate::members::publish(view, writes, member),
             Op::Auth(change) => self.change_auth(writes, change),
             Op::V2Write(request) => {
-                let done = v2::write(view, writes, &mut self.v2, request);
+                let done = v2::write(view, writes, &mut self.v2, request).map(Arc::new);
                 if request.path.starts_with(path::AUTH) {
                     self.v2_asks_users = v2::asks_users(&Overlay { base: view, writes });
                 }
@@ -206,7 +206,7 @@ impl Machine {
                 Ok(Reply::V2(done))
             }
             Op::V2Expire(request) => {
-                v2_events = v2::expire(view, writes, &mut self.v2, request);
+                v2_events.extend(v2::expire(view, writes, &mut self.v2, request).into_iter().map(Arc::new));
                 Ok(Reply::V2Expired(v2_events.len()))
             }
         };

@@ -89,6 +89,14 @@ impl Nodes {
         if !is_newest() {
             return true;
         }
+        if let Some(node) = shard.nodes.find_mut(spread(hash), |node| node.is(hash, key))
+            && let Some(record) = record.filter(|record| key.len() + record.len() == node.bytes.len())
+        {
+            // Its place was just read: another one would have to come from far memory.
+            node.bytes[key.len()..].copy_from_slice(record);
+            node.write = write;
+            return true;
+        }
         let is_used = shard.remove(hash, key).is_some_and(|old| old.is_used);
         let fits =
             |record: &&[u8]| PLACE_BYTES + key.len() + record.len() <= self.shard_bytes / LARGEST_SHARE;
@@ -191,16 +199,17 @@ mod tests {
     #[test]
     fn a_node_is_known_from_its_writing_until_its_end() {
         let nodes = Nodes::new(1 << 20);
-        for (write, length) in (1..).zip([9, 0, 1900, 2100, 5]) {
-            nodes.put(&key(0), Some(&vec![7; length]), write, || true);
+        for (write, length) in (1..).zip([9, 0, 1900, 2100, 5, 5]) {
+            let record = vec![write as u8; length];
+            nodes.put(&key(0), Some(&record), write, || true);
             // What is too long is not kept, nor what it replaced.
-            assert_eq!(nodes.get(&key(0), write), (length < 2100).then(|| vec![7; length]), "{length} bytes");
+            assert_eq!(nodes.get(&key(0), write), (length < 2100).then_some(record), "{length} bytes");
             assert_eq!(nodes.get(&key(0), write - 1), None, "an older view has another one");
         }
-        nodes.put(&key(0), Some(b"of an older view"), 4, || false);
-        assert_eq!(nodes.get(&key(0), 5), Some(vec![7; 5]));
-        nodes.put(&key(0), None, 6, || true);
-        assert_eq!(nodes.get(&key(0), 6), None);
+        nodes.put(&key(0), Some(b"older"), 4, || false);
+        assert_eq!(nodes.get(&key(0), 6), Some(vec![6; 5]));
+        nodes.put(&key(0), None, 7, || true);
+        assert_eq!(nodes.get(&key(0), 7), None);
     }
 
     #[test]

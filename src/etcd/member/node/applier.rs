@@ -423,7 +423,7 @@ fn apply_normal(machine: &mut Machine, view: &dyn proa_etcd_store::View, entry: 
             }
             Some(_) | None => {}
         }
-        work.v2.extend(outcome.v2_events.into_iter().map(|event| V2Applied::Event(Arc::new(event))));
+        work.v2.extend(outcome.v2_events.into_iter().map(V2Applied::Event));
         work.replies.push((proposal.id, outcome.reply));
         // Ending several leases takes a revision for each.
         for event in outcome.events {

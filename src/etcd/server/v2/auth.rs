@@ -76,7 +76,7 @@ pub async fn answer(asked: Asked<'_>) -> Response<Body> {
         }
         Refused::Store(error) => reply::refusal(&error),
     });
-    reply::tell_cluster(response.headers_mut(), front);
+    reply::tell_cluster(response.headers_mut(), asked.v2);
     response
 }
 

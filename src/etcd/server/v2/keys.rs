@@ -27,12 +27,12 @@ pub async fn answer(asked: Asked<'_>) -> Response<Body> {
         Verb::DELETE => Method::Delete,
         _ => return reply::wrong_method("HEAD,GET,PUT,POST,DELETE"),
     };
-    let front = asked.front;
+    let v2 = asked.v2;
     let mut response = match perform(asked, method).await {
         Ok(response) => response,
         Err(error) => reply::refusal(&error),
     };
-    reply::tell_cluster(response.headers_mut(), front);
+    reply::tell_cluster(response.headers_mut(), v2);
     response
 }
 
@@ -123,7 +123,7 @@ pub async fn get(front: &Arc<Front>, path: Vec<u8>, recursive: bool) -> (Result<
 }
 
 /// Has a change agreed on.
-pub async fn propose(front: &Arc<Front>, write: V2Write) -> Result<V2Event, V2Error> {
+pub async fn propose(front: &Arc<Front>, write: V2Write) -> Result<Arc<V2Event>, V2Error> {
     let op = Op::V2Write(write);
     if front.space.is_low() && proa_etcd_store::takes_space(&op) {
         return Err(internal(EtcdError::NoSpace));

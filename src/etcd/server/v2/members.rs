@@ -50,7 +50,7 @@ pub async fn answer(asked: Asked<'_>) -> Response<Body> {
             Err(_) => unknown(&rest),
         },
     };
-    reply::tell_cluster(response.headers_mut(), front);
+    reply::tell_cluster(response.headers_mut(), asked.v2);
     response
 }
 

@@ -18,7 +18,7 @@ mod waiting;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use http::{Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
 use proa_etcd_api::EtcdError;
 use proa_etcd_api::v2::{V2Code, V2Error};
@@ -33,6 +33,8 @@ use users::Proven;
 
 /// What the v2 API keeps in memory.
 pub struct V2 {
+    /// As each answer tells it.
+    cluster_id: HeaderValue,
     hub: Arc<Hub>,
     counters: Counters,
     proven: Proven,
@@ -42,7 +44,9 @@ pub struct V2 {
 impl V2 {
     /// Starts serving the v2 tree of `node`.
     pub fn start(node: &Node) -> Arc<Self> {
+        let cluster_id = format!("{:x}", node.now().cluster_id);
         let v2 = Arc::new(Self {
+            cluster_id: cluster_id.try_into().expect("digits are a header's value"),
             hub: Arc::default(),
             counters: Counters::default(),
             proven: Proven::default(),

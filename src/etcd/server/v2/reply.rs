@@ -7,6 +7,7 @@ use http_body_util::Full;
 use proa_etcd_api::v2::{V2Error, json, path};
 use tonic::body::Body;
 
+use super::V2;
 use crate::grpc::Front;
 
 /// With those that every answer gets: room is taken once.
@@ -71,9 +72,8 @@ pub fn redirect(method: &Method, location: &str) -> Response<Body> {
 }
 
 /// Says which cluster this is.
-pub fn tell_cluster(headers: &mut HeaderMap, front: &Front) {
-    let id = front.node.now().cluster_id;
-    set(headers, &CLUSTER_ID, format_args!("{id:x}"));
+pub fn tell_cluster(headers: &mut HeaderMap, v2: &V2) {
+    headers.insert(&CLUSTER_ID, v2.cluster_id.clone());
 }
 
 /// Says how far the tree and raft are.

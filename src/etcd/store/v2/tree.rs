@@ -104,8 +104,10 @@ impl Tree<'_> {
         let Some(node) = &event.node else { return };
         let around = if node.dir { &node.key[..] } else { path::parent(&node.key) };
         for step in path::steps(around).filter(|step| !is_root(step)) {
-            if let Some(dir) = load(&self.now(), step) {
-                self.store(&V2Node { changed_below: index, ..dir });
+            let key = keys::node(step);
+            if let Some(stored) = self.now().get(&key) {
+                let dir = V2Node::decode(&stored[..]).expect(read::READABLE);
+                self.writes.put(key, V2Node { changed_below: index, ..dir }.encode_to_vec());
             }
         }
     }

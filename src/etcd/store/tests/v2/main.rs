@@ -143,6 +143,7 @@ proptest! {
             let outcomes = member.apply(commands);
             for (command, outcome) in commands.iter().zip(outcomes) {
                 let (reply, v2_events) = naive.apply(command);
+                let v2_events = v2_events.into_iter().map(Into::into).collect();
                 let want = Outcome { reply: Ok(reply), events: Vec::new(), v2_events };
                 prop_assert_eq!(outcome, want, "{:?}", command);
             }

@@ -64,7 +64,7 @@ impl Naive {
                     self.events.extend((!event.refresh).then(|| event.clone()));
                 }
                 let told = done.iter().filter(|event| !event.refresh).cloned().collect();
-                (Reply::V2(done), told)
+                (Reply::V2(done.map(Into::into)), told)
             }
             Op::V2Expire(expire) => {
                 let mut told = Vec::new();
