@@ -14,10 +14,20 @@ pub struct Engine {
     pub(super) child: Child,
     pub(super) log: PathBuf,
     /// See [`Engine::anonymous_peak_kib`].
-    pub(super) seen_kib: u64,
+    seen_kib: u64,
 }
 
 impl Engine {
+    /// Of a child that was just spawned. Until it has a name of its own, the kernel may still show the
+    /// memory of the test as the child's.
+    pub(super) fn new(child: Child, log: PathBuf) -> Self {
+        let name = |of: &str| fs::read(format!("/proc/{of}/comm")).unwrap();
+        let mut engine = Self { child, log, seen_kib: 0 };
+        engine.wait_for("its own name", |engine| name(&engine.child.id().to_string()) != name("thread-self"));
+        engine.seen_kib = 0;
+        engine
+    }
+
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }

@@ -434,7 +434,7 @@ impl Machine {
             .stderr(File::create(&log).unwrap())
             .spawn()
             .unwrap();
-        Engine { child, log, seen_kib: 0 }
+        Engine::new(child, log)
     }
 
     /// Whether the updater says that the new release boots next.
