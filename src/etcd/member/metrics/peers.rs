@@ -1,10 +1,11 @@
 //! What goes to other members and comes from them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::Histogram;
+use crate::lock;
 
 /// Counts by member id. A lock is taken once for many messages: they travel in
 /// chunks.
@@ -100,19 +101,19 @@ impl Peers {
 
     /// How long it took to a member and back.
     pub fn round_trip(&self, member: u64, took: Duration) {
-        let mut all = self.round_trips.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.round_trips);
         // Source of the bounds: etcd's `rttSec`.
         all.entry(member).or_insert_with(|| Arc::new(Histogram::from(100, 16))).observe(took);
     }
 
     /// By member id.
     pub fn round_trips(&self) -> Vec<(u64, Arc<Histogram>)> {
-        let all = self.round_trips.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = lock(&self.round_trips);
         all.iter().map(|(member, times)| (*member, Arc::clone(times))).collect()
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Counts>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.counts)
     }
 }
 

@@ -1,11 +1,12 @@
 //! What waits to be sent to one peer: bounded, urgent first.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
 use super::frame::Frame;
+use crate::lock;
 
 /// Frames that may wait in each of the two queues; raft repeats what is lost.
 const MAX_FRAMES: usize = 4_096;
@@ -32,7 +33,7 @@ pub struct Queue {
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 
     /// Adds a frame; `false` when it was dropped: nobody is connected or too

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tokio::sync::oneshot;
+
+use crate::lock;
 
 /// Handshakes at a time; each holds a descriptor and some 40 KiB.
 const MOST: usize = 512;
@@ -66,7 +68,7 @@ impl Gate {
 
     fn inside(&self) -> std::sync::MutexGuard<'_, Inside> {
         // A poisoned lock still holds a whole map.
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inside)
     }
 }
 

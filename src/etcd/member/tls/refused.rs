@@ -2,11 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use proa_etcd_client::tls::in_words;
 use rustls::{CertificateError, Error};
+
+use crate::lock;
 
 /// One line in this time, however many dial: who is refused tries again ten times a
 /// second, and a flood must not fill the journal.
@@ -19,7 +21,7 @@ pub(super) struct Refusals(Mutex<Option<Instant>>);
 impl Refusals {
     /// Says who was refused and why, unless that was just said of another.
     pub(super) fn tell(&self, from: SocketAddr, error: &io::Error) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         if last.is_none_or(|last| last.elapsed() >= EVERY) {
             *last = Some(Instant::now());
             // Words that those who operate etcd look for.

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use super::answer::{Answer, encode_event};
 use super::deliveries::Gathering;
 use super::groups::{Groups, Interest};
 use super::past::Past;
+use crate::lock;
 
 /// Revisions between the applying thread and the distributor. When it is full
 /// everybody catches up from the disk.
@@ -224,7 +225,7 @@ impl Hub {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // Nothing below panics halfway through a change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Records how far a watcher has come; `true` when it needs no task any

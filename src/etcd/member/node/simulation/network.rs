@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use proa_etcd_replica::eraftpb::Message;
 
+use crate::lock;
 use crate::node::outbox::Outbox;
 use crate::peer::frame::Frame;
 
@@ -36,7 +37,7 @@ pub(super) struct SimOutbox(Mutex<Outgoing>);
 
 impl SimOutbox {
     pub(super) fn lock(&self) -> MutexGuard<'_, Outgoing> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

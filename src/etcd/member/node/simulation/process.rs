@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver as StdReceiver;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use proa_etcd_api::EtcdError;
@@ -182,7 +182,7 @@ impl Machine {
         let announced = Announced::default();
         let sink = announced.clone();
         let keep = move |revision, events| {
-            sink.lock().unwrap_or_else(PoisonError::into_inner).push((revision, events));
+            lock(&sink).push((revision, events));
         };
         // Nobody set it before.
         let _ = shared.sink.set(Box::new(keep));
@@ -251,7 +251,7 @@ impl Process {
     }
 
     pub(super) fn announced(&self) -> Vec<(i64, Arc<Vec<Event>>)> {
-        self.announced.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.announced).clone()
     }
 
     /// Begins what waits for the disk; whether there is something.
