@@ -2,7 +2,6 @@
 //! users, proxies, settings.
 
 mod air;
-mod alarm;
 pub mod auth;
 mod authority;
 mod compaction;
@@ -16,6 +15,7 @@ mod fetch;
 mod gateway;
 pub mod grpc;
 mod guests;
+mod header_timer;
 mod health;
 mod http;
 mod joining;

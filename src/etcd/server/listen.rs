@@ -20,9 +20,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-use crate::alarm::Alarm;
 use crate::authority::Filtered;
 use crate::grpc::{Front, Services};
+use crate::header_timer::HeaderTimer;
 use crate::joining::Joining;
 use crate::prompt::{Begun, Prompt};
 use crate::together::{Arrived, Together};
@@ -174,7 +174,7 @@ async fn serve_connection(
     let mut builder = auto::Builder::new(arrived.clone());
     // `X-Etcd-Index`: some clients of the v2 API look for it in these letters.
     let http1 = &mut builder.http1();
-    http1.timer(Alarm::default()).header_read_timeout(HEADER_TIMEOUT).title_case_headers(true);
+    http1.timer(HeaderTimer::default()).header_read_timeout(HEADER_TIMEOUT).title_case_headers(true);
     builder
         .http2()
         .timer(TokioTimer::new())

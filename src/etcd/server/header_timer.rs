@@ -12,20 +12,20 @@ use hyper::rt::{Sleep, Timer};
 
 /// For one task that waits for one deadline at a time; clones are of the same one.
 #[derive(Clone, Default)]
-pub struct Alarm(Arc<Mutex<Option<Pin<Box<tokio::time::Sleep>>>>>);
+pub struct HeaderTimer(Arc<Mutex<Option<Pin<Box<tokio::time::Sleep>>>>>);
 
 struct Until {
-    alarm: Alarm,
+    timer: HeaderTimer,
     deadline: tokio::time::Instant,
 }
 
-impl Timer for Alarm {
+impl Timer for HeaderTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
         self.sleep_until(self.now() + duration)
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        Box::pin(Until { alarm: self.clone(), deadline: deadline.into() })
+        Box::pin(Until { timer: self.clone(), deadline: deadline.into() })
     }
 }
 
@@ -35,7 +35,7 @@ impl Future for Until {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let mut timer = self.alarm.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timer = self.timer.0.lock().unwrap_or_else(PoisonError::into_inner);
         let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(self.deadline)));
         if timer.deadline() < self.deadline {
             ready!(timer.as_mut().poll(context));
@@ -57,9 +57,9 @@ mod tests {
     async fn each_deadline_holds_whichever_was_given_up_before() {
         const SOON: Duration = Duration::from_millis(40);
         for given_up in [SOON / 2, SOON, Duration::from_secs(3600)] {
-            let (alarm, begun) = (Alarm::default(), Instant::now());
-            let _ = alarm.sleep_until(begun + given_up).now_or_never();
-            let rings = tokio::time::timeout(Duration::from_secs(60), alarm.sleep_until(begun + SOON));
+            let (timer, begun) = (HeaderTimer::default(), Instant::now());
+            let _ = timer.sleep_until(begun + given_up).now_or_never();
+            let rings = tokio::time::timeout(Duration::from_secs(60), timer.sleep_until(begun + SOON));
             assert!(rings.await.is_ok(), "after one of {given_up:?}");
             assert!((SOON..Duration::from_secs(60)).contains(&begun.elapsed()), "after one of {given_up:?}");
         }
