@@ -100,8 +100,10 @@ async fn count_keys(front: &Arc<Front>, counting: metrics::Counting) {
 
 fn metrics_page(front: &Front) -> String {
     let head = front.node.view().head;
+    // By itself: it is let go before the other locks are taken.
+    let status = front.node.now().clone();
     metrics::render(&metrics::Facts {
-        status: front.node.status().borrow().clone(),
+        status,
         pending_proposals: front.node.pending_proposals(),
         quota_bytes: front.limits.quota_bytes,
         database_bytes: front.space.database_bytes(),

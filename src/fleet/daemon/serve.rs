@@ -113,7 +113,8 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         }
     }
     tracing::info!("ends; units run on");
-    hand_over(&store, *term_seen.borrow_and_update()).await;
+    let term = *term_seen.borrow_and_update();
+    hand_over(&store, term).await;
     if let Some(socket) = own_socket {
         // What is left behind is replaced by the next fleetd.
         let _ = std::fs::remove_file(socket);

@@ -184,7 +184,8 @@ impl Node {
         self.shared.status.subscribe()
     }
 
-    /// Where this member stands at this moment. Let go of it at once: it holds up changes.
+    /// Where this member stands at this moment. Let go of it at once: it holds up changes,
+    /// and a second look meanwhile waits for ever behind one of them.
     pub fn now(&self) -> watch::Ref<'_, Status> {
         self.shared.status.borrow()
     }
@@ -336,7 +337,7 @@ impl Node {
     /// that the cluster need not wait for an election. Tries for a moment only.
     pub async fn hand_over(&self) {
         let mut status = self.status();
-        let (is_leader, us) = (status.borrow().is_leader, status.borrow().member_id);
+        let Status { is_leader, member_id: us, .. } = *self.now();
         if !is_leader || self.shared.core.send(ToCore::HandOver).is_err() {
             return;
         }

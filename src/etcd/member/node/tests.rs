@@ -1,6 +1,8 @@
 //! Members in one process, on loopback and in temporary folders.
 #![allow(clippy::unwrap_used)]
 
+mod stopping;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
