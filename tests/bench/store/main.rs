@@ -25,7 +25,8 @@ use table::Line;
 
 struct Options {
     rounds: usize,
-    seconds: u64,
+    /// None for the length that the plan gives a round.
+    seconds: Option<u64>,
     /// None for those of the plan.
     keys: Vec<u64>,
     /// Parts of the names of rows; none for all.
@@ -51,7 +52,7 @@ fn main() {
 fn options() -> Result<Options, String> {
     let mut options = Options {
         rounds: 5,
-        seconds: 2,
+        seconds: None,
         keys: Vec::new(),
         only: Vec::new(),
         json: None,
@@ -72,7 +73,7 @@ fn options() -> Result<Options, String> {
                 std::process::exit(0);
             }
             "--rounds" => options.rounds = number(value("a number")?)? as usize,
-            "--seconds" => options.seconds = number(value("a number")?)?,
+            "--seconds" => options.seconds = Some(number(value("a number")?)?),
             "--keys" => options.keys.push(number(value("a number")?)?),
             "--only" => options.only.push(value("a part of a name")?),
             "--json" => options.json = Some(value("a file")?.into()),
@@ -141,7 +142,7 @@ async fn measure(options: &Options) {
     let mut lines = Vec::new();
     for store in Store::ALL {
         let products = &options.products[..store.products(names.len())];
-        let (count, length) = (options.rounds, Duration::from_secs(options.seconds));
+        let (count, length) = (options.rounds, options.seconds.map_or(store.round(), Duration::from_secs));
         let cells = options.cells(store, products.len());
         let found = Rounds { store, cells, products, count, length }.measure().await;
         found.iter().for_each(|line| println!("{}", line.row(names.len())));

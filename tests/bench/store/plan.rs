@@ -1,5 +1,7 @@
 //! What is measured, in which stores, and what ours is to reach.
 
+use std::time::Duration;
+
 use crate::load::Work;
 use crate::table::Unit;
 
@@ -31,6 +33,12 @@ impl Store {
     /// How many of so many products take part: the v2 API is compared with the first peer's.
     pub fn products(self, all: usize) -> usize {
         if self == Self::V2 { all.min(2) } else { all }
+    }
+
+    /// How long a load lasts in a round. A large store merges files or collects garbage seldom and for
+    /// long: a short round would lie between two such times, and its figure would lack their cost.
+    pub fn round(self) -> Duration {
+        Duration::from_secs(if self == Self::V2 { 20 } else { 6 })
     }
 
     /// Whether filling takes so long that all rounds use the same members.
