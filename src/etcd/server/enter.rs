@@ -106,6 +106,7 @@ mod tests {
             heartbeat_ms: 100,
             election_ms: 1_000,
             snapshot_count: 100,
+            quota_bytes: u64::MAX,
             strict_reconfig: true,
         }
     }

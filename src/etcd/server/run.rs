@@ -465,6 +465,7 @@ fn node_config(config: &Config, peer_tls: PeerTls, bootstrap: Bootstrap) -> Node
         heartbeat_ms: config.heartbeat_ms,
         election_ms: config.election_ms,
         snapshot_count: config.snapshot_count,
+        quota_bytes: config.quota_bytes,
         strict_reconfig: config.strict_reconfig,
     }
 }

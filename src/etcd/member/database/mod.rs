@@ -42,7 +42,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use proa_etcd_store::Writes;
-use proa_etcd_store::v2::{EVENTS, NODES};
+use proa_etcd_store::v2::{self, EVENTS, NODES};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
 
@@ -54,6 +54,7 @@ pub use error::DatabaseError;
 pub use filling::fill;
 use newest::Newest;
 pub use options::DatabaseOptions;
+use options::Stored;
 pub use replace::{CopiedFile, Staged, describe, received_file, start_receiving, verify};
 pub use storage::{Flushed, Storage, StoredView};
 pub use view::DatabaseView;
@@ -172,7 +173,9 @@ impl Database {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.open.survive("flush", self.open.db.flush_opt(&options));
-        self.open.fit_buffers();
+        // A head that cannot be read is reported by those who need it.
+        let history_bytes = v2::head(&self.snapshot()).map_or(0, |head| head.history_bytes);
+        self.open.fit_buffers(Stored { bytes: self.size().in_use_bytes, history_bytes });
         durable
     }
 
@@ -271,8 +274,8 @@ impl Open {
     }
 
     /// Has the buffers follow the size of the store.
-    fn fit_buffers(&self) {
-        let buffers = self.options.buffers(self.size().in_use_bytes, free_bytes(&self.path));
+    fn fit_buffers(&self, stored: Stored) {
+        let buffers = self.options.buffers(stored, free_bytes(&self.path));
         let is_new = self.buffer_bytes.swap(buffers.bytes, Ordering::Relaxed) != buffers.bytes;
         if is_new && let Err(error) = buffers.set(&self.db) {
             tracing::warn!("cannot change the buffers of the database {}: {error}", self.path.display());

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use proa_etcd_store::v2::HISTORY_BYTES;
 use rocksdb::{
     BlockBasedOptions, BlockBasedTablePinningTier, Cache, DB, DBCompressionType, LogLevel, Options,
     SliceTransform,
@@ -20,6 +21,8 @@ pub struct DatabaseOptions {
     pub write_buffer_bytes: usize,
     /// What they grow to in a large store.
     pub most_write_buffer_bytes: usize,
+    /// What the store's data may take of the disk.
+    pub quota_bytes: u64,
     /// Bytes of blocks, indexes and filters kept in memory. The indexes and filters of open
     /// files are there in any case: 20 to 40 MiB for each GiB of data.
     pub block_cache_bytes: usize,
@@ -36,6 +39,15 @@ pub struct DatabaseOptions {
     pub copies_bytes: u64,
     /// File descriptors that RocksDB keeps open, at least 16.
     pub max_open_files: u16,
+}
+
+/// How much there is that merges write anew.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stored {
+    /// Everything.
+    pub bytes: u64,
+    /// The events of the v2 tree among it.
+    pub history_bytes: u64,
 }
 
 /// How writes gather before they are merged.
@@ -74,6 +86,14 @@ const LEVEL_BYTES: u64 = 256 << 20;
 /// The part of a store that a buffer grows to. A merge writes old data anew for each new byte, and the more,
 /// the smaller its buffers are beside the store.
 const BUFFER_SHARE: u64 = 32;
+/// The same of the v2 tree's history. Each buffer has keys on both sides of the events, so each merge writes all
+/// of them anew, though none has changed.
+const HISTORY_SHARE: u64 = 4;
+/// With such buffers a merge has as many new bytes as a full history has old ones. In larger ones a write takes
+/// longer to find its place.
+const HISTORY_BUFFER_BYTES: u64 = HISTORY_BYTES / FILES_BEFORE_MERGE as u64;
+/// The part of the quota that such a buffer may have: events that are gone take space until their merge.
+const HISTORY_QUOTA_SHARE: u64 = 64;
 /// With so many flushed buffers writes become slower, and with twice as many they wait. If clients take all
 /// processors, merges are far behind, and whoever waits for them waits for too long. A write asks none of
 /// these files if memory tells what it needs, and a merge of more takes less for each.
@@ -101,6 +121,7 @@ impl Default for DatabaseOptions {
         Self {
             write_buffer_bytes: 8 << 20,
             most_write_buffer_bytes: 8 << 20,
+            quota_bytes: u64::MAX,
             block_cache_bytes: 10 << 20,
             heads_bytes: 4 << 20,
             newest_bytes: 4 << 20,
@@ -125,9 +146,9 @@ const NODES_SHARE: u64 = 8;
 const MOST_CACHE_BYTES: u64 = 64 << 20;
 
 impl DatabaseOptions {
-    /// For the machine that this process runs on.
-    pub fn of_machine() -> Self {
-        Self::of_memory(memory::available_bytes())
+    /// For the machine that this process runs on, and a store with this quota.
+    pub fn of_machine(quota_bytes: u64) -> Self {
+        Self { quota_bytes, ..Self::of_memory(memory::available_bytes()) }
     }
 
     /// The default, with larger caches where there is memory for them: each key that is
@@ -150,7 +171,7 @@ impl DatabaseOptions {
     /// For a disk with so much free space.
     pub(super) fn build(&self, free_bytes: u64) -> Options {
         let mut options = self.build_for_new_files();
-        let buffers = self.buffers(0, free_bytes);
+        let buffers = self.buffers(Stored::default(), free_bytes);
         options.set_level_zero_slowdown_writes_trigger(buffers.slow_at);
         options.set_level_zero_stop_writes_trigger(buffers.stop_at());
         // Deleted data is at the bottom and its deletions are above: files that
@@ -166,12 +187,15 @@ impl DatabaseOptions {
     }
 
     /// For a store of this size, on a disk with so much free space.
-    pub(super) fn buffers(&self, store_bytes: u64, free_bytes: u64) -> Buffers {
+    pub(super) fn buffers(&self, stored: Stored, free_bytes: u64) -> Buffers {
         let (fewest, most) = FILES_BEFORE_WAITING.into_inner();
         let least_bytes = self.write_buffer_bytes.max(1) as u64;
         let waiting_bytes = (free_bytes / WAITING_SHARE).min(most * least_bytes);
-        let wanted =
-            (store_bytes / BUFFER_SHARE).min(self.most_write_buffer_bytes as u64).min(waiting_bytes / fewest);
+        let for_history = (stored.history_bytes / HISTORY_SHARE)
+            .min(HISTORY_BUFFER_BYTES)
+            .min(self.quota_bytes / HISTORY_QUOTA_SHARE);
+        let most_bytes = (self.most_write_buffer_bytes as u64).min(waiting_bytes / fewest);
+        let wanted = (stored.bytes / BUFFER_SHARE).max(for_history).min(most_bytes);
         // In steps, for RocksDB writes a file at each change.
         let bytes = (wanted / least_bytes).max(1) * least_bytes;
         Buffers { bytes, slow_at: (waiting_bytes / bytes).max(fewest) as i32 }
@@ -289,26 +313,42 @@ mod tests {
 
     #[test]
     fn files_that_wait_for_their_merge_leave_room_on_the_disk() {
-        let files = |free_mib: u64| DatabaseOptions::default().buffers(0, free_mib << 20).slow_at;
+        let files =
+            |free_mib: u64| DatabaseOptions::default().buffers(Stored::default(), free_mib << 20).slow_at;
         assert_eq!([0, 1 << 10, 8 << 10, 1 << 20].map(files), [20, 20, 64, 256]);
     }
 
     #[test]
     fn buffers_grow_with_the_store_if_memory_and_disk_have_room() {
-        // In MiB: memory, store, free space, a buffer.
+        // In MiB: memory, store, its v2 history, free space, a buffer.
         #[rustfmt::skip]
         let cases = [
-            ("a small store",   8192, 500,  99_000, 8,  256),
-            ("a larger one",    8192, 600,  99_000, 16, 128),
-            ("a large one",     8192, 8000, 99_000, 64, 32),
-            ("little memory",   512,  8000, 99_000, 8,  256),
-            ("a small disk",    8192, 8000, 6000,   16, 23),
-            ("a full disk",     8192, 8000, 0,      8,  20),
+            ("a small store",   8192, 500,  0,   99_000, 8,  256),
+            ("a larger one",    8192, 600,  0,   99_000, 16, 128),
+            ("a large one",     8192, 8000, 256, 99_000, 64, 32),
+            ("a short history", 8192, 60,   60,  99_000, 8,  256),
+            ("a longer one",    8192, 70,   70,  99_000, 16, 128),
+            ("a full one",      8192, 260,  256, 99_000, 32, 64),
+            ("little memory",   512,  8000, 256, 99_000, 8,  256),
+            ("a small disk",    8192, 8000, 256, 6000,   16, 23),
+            ("a full disk",     8192, 8000, 256, 0,      8,  20),
         ];
-        for (name, memory, store, free, mib, slow_at) in cases {
-            let buffers = DatabaseOptions::of_memory(memory << 20).buffers(store << 20, free << 20);
+        for (name, memory, store, history, free, mib, slow_at) in cases {
+            let stored = Stored { bytes: store << 20, history_bytes: history << 20 };
+            let buffers = DatabaseOptions::of_memory(memory << 20).buffers(stored, free << 20);
             assert_eq!(buffers, Buffers { bytes: mib << 20, slow_at }, "{name}");
         }
+    }
+
+    #[test]
+    fn a_full_history_that_waits_for_its_merge_leaves_room_in_the_quota() {
+        let mib = |quota_mib: u64| {
+            let options =
+                DatabaseOptions { quota_bytes: quota_mib << 20, ..DatabaseOptions::of_memory(8 << 30) };
+            options.buffers(Stored { bytes: HISTORY_BYTES, history_bytes: HISTORY_BYTES }, 99 << 30).bytes
+                >> 20
+        };
+        assert_eq!([300, 512, 1024, 2048, 8192].map(mib), [8, 8, 16, 32, 32]);
     }
 
     #[test]

@@ -6,8 +6,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
+use proa_etcd_api::command::{self, V2Write, command::Op, v2_write::Kind};
 use proa_etcd_store::v2::event_key;
-use proa_etcd_store::{MemView, VERSION_SUFFIX_BYTES, View, Writes};
+use proa_etcd_store::{Machine, MemView, VERSION_SUFFIX_BYTES, View, Writes};
 use proptest::prelude::*;
 use tempfile::tempdir;
 
@@ -309,23 +310,43 @@ fn puts() -> impl Strategy<Value = Puts> {
 fn a_store_that_has_grown_has_larger_buffers_and_opens_again() {
     let dir = tempdir().unwrap();
     let path = dir.path().join("db");
-    let [write_buffer_bytes, most_write_buffer_bytes] = [64 << 10, 128 << 10];
-    let options =
-        DatabaseOptions { write_buffer_bytes, most_write_buffer_bytes, ..DatabaseOptions::default() };
-    let database = Database::open(&path, options).unwrap();
-    // RocksDB writes down what it goes by.
-    let has_grown = || {
-        let mut texts =
-            fs::read_dir(&path).unwrap().filter_map(|file| fs::read_to_string(file.ok()?.path()).ok());
-        texts.any(|text| text.contains(" write_buffer_size=131072\n"))
-    };
+    let database = Database::open(&path, with_growing_buffers()).unwrap();
     for (key, mib, want) in [(b"a", 1, false), (b"b", 5, true)] {
         database.write(&writes(&[(key, Some(&vec![7; mib << 20]))]));
         database.flush(APPLIED);
-        assert_eq!(has_grown(), want, "after {mib} MiB");
+        assert_eq!(have_buffers_grown(&path), want, "after {mib} MiB");
     }
     database.close().unwrap();
     assert_eq!(all(&opened(&path).snapshot()).len(), 2);
+}
+
+#[test]
+fn buffers_grow_sooner_for_the_history_of_the_v2_tree() {
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("db");
+    let database = Database::open(&path, with_growing_buffers()).unwrap();
+    let mut machine = Machine::load(&database.snapshot()).unwrap();
+    for (kib, want) in [(100, false), (400, true)] {
+        let (key, value) = ("/1/a".into(), vec![b'v'; kib << 10].into());
+        let set = V2Write { kind: Kind::Set as i32, path: key, value, ..V2Write::default() };
+        let (mut writes, set) = (Writes::default(), command::Command { op: Some(Op::V2Write(set)) });
+        machine.apply(&database.snapshot(), &mut writes, &set);
+        database.write(&writes);
+        database.flush(APPLIED);
+        assert_eq!(have_buffers_grown(&path), want, "after {kib} KiB");
+    }
+}
+
+/// Buffers of 64 KiB, which may grow to 128.
+fn with_growing_buffers() -> DatabaseOptions {
+    let [write_buffer_bytes, most_write_buffer_bytes] = [64 << 10, 128 << 10];
+    DatabaseOptions { write_buffer_bytes, most_write_buffer_bytes, ..DatabaseOptions::default() }
+}
+
+/// RocksDB writes down what it goes by.
+fn have_buffers_grown(path: &Path) -> bool {
+    let mut texts = fs::read_dir(path).unwrap().filter_map(|file| fs::read_to_string(file.ok()?.path()).ok());
+    texts.any(|text| text.contains(" write_buffer_size=131072\n"))
 }
 
 #[test]

@@ -66,17 +66,17 @@ impl Initial {
 pub(super) fn boot(config: &NodeConfig) -> Result<Booted, NodeError> {
     let layout = Layout { disk: Files, root: config.data_dir.clone() };
     make_dir(&layout.root)?;
+    let options = DatabaseOptions::of_machine(config.quota_bytes);
     let (identity, made) = match layout.read_identity()? {
         Some(identity) => (identity, None),
         None => {
             let initial = initial(config)?;
-            let open =
-                |path: &Path| Ok::<_, NodeError>((Database::open(path, DatabaseOptions::of_machine())?, ()));
+            let open = |path: &Path| Ok::<_, NodeError>((Database::open(path, options.clone())?, ()));
             let (database, ()) = create(&layout, &initial, open)?;
             (initial.identity, Some(database))
         }
     };
-    let mut booted = open(layout, identity, made)?;
+    let mut booted = open(layout, identity, made, options)?;
     if matches!(config.bootstrap, Bootstrap::Alone) {
         if let Some(why) = alone::refuse(&booted) {
             let dir = config.data_dir.display();
@@ -299,11 +299,16 @@ pub(super) fn create<T, E: From<NodeError>>(
 }
 
 /// `made` is the database, if it is open already.
-fn open(layout: Layout, identity: Identity, made: Option<Database>) -> Result<Booted, NodeError> {
+fn open(
+    layout: Layout,
+    identity: Identity,
+    made: Option<Database>,
+    options: DatabaseOptions,
+) -> Result<Booted, NodeError> {
     let opened = Log::open(&layout.log(), LogOptions::default())?;
     let database = match made {
         Some(database) => database,
-        None => Database::open(&layout.database(), DatabaseOptions::of_machine())?,
+        None => Database::open(&layout.database(), options)?,
     };
     match_up(layout, identity, opened, database)
 }

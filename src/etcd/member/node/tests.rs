@@ -50,6 +50,7 @@ impl Cluster {
             heartbeat_ms: 50,
             election_ms: 500,
             snapshot_count,
+            quota_bytes: u64::MAX,
             strict_reconfig: true,
         };
         let configs: Vec<NodeConfig> = (0..count).map(config).collect();
@@ -441,6 +442,7 @@ fn contradictions_are_named_before_anything_is_written() {
         heartbeat_ms: 100,
         election_ms: 1_000,
         snapshot_count: 10_000,
+        quota_bytes: u64::MAX,
         strict_reconfig: true,
     };
     let named = |name: &str, url: &str| BTreeMap::from([(name.to_owned(), vec![url.to_owned()])]);

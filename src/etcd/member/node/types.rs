@@ -38,6 +38,8 @@ pub struct NodeConfig {
     pub election_ms: u64,
     /// Entries behind which the log is compacted (`--snapshot-count`).
     pub snapshot_count: u64,
+    /// What the data may take of the disk.
+    pub quota_bytes: u64,
     /// Changes of the membership that endanger the quorum are refused
     /// (`--strict-reconfig-check`).
     pub strict_reconfig: bool,

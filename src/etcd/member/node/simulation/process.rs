@@ -165,6 +165,7 @@ impl Machine {
             heartbeat_ms: 100,
             election_ms: 1000,
             snapshot_count: scale.snapshot_count,
+            quota_bytes: u64::MAX,
             strict_reconfig: true,
         };
         let layout = self.layout();
