@@ -88,12 +88,8 @@ fn ten_times_the_quota_is_written_and_deleted_without_maintenance() {
     assert_eq!(alarms, []);
 }
 
-/// What runbooks for etcd say: compact, defragment, clear the alarm, go on.
-#[test]
-fn who_compacts_and_defragments_a_full_store_can_write_at_once() {
-    let cluster = Cluster::start(1, &["--quota-backend-bytes=1048576"]);
-    let url = &cluster.members[0].client_url;
-    let etcdctl = |words: &[&str]| process::etcdctl(url, &[], words);
+/// Writes until the member at `url` has no room.
+fn fill(url: &str) {
     let mut word = 1_u64;
     let mut next = || {
         word = word.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -101,9 +97,18 @@ fn who_compacts_and_defragments_a_full_store_can_write_at_once() {
     };
     let refused = wait_for("a full store", || {
         let value: String = (0..4_096).map(|_| next()).collect();
-        etcdctl(&["put", "k", &value]).err()
+        process::etcdctl(url, &[], &["put", "k", &value]).err()
     });
     assert!(refused.contains("etcdserver: mvcc: database space exceeded"), "{refused}");
+}
+
+/// What runbooks for etcd say: compact, defragment, clear the alarm, go on.
+#[test]
+fn who_compacts_and_defragments_a_full_store_can_write_at_once() {
+    let cluster = Cluster::start(1, &["--quota-backend-bytes=1048576"]);
+    let url = &cluster.members[0].client_url;
+    let etcdctl = |words: &[&str]| process::etcdctl(url, &[], words);
+    fill(url);
     let (runtime, client) = (runtime(), cluster.client());
     let answer = runtime.block_on(client.range(pb::RangeRequest { key: "k".into(), ..Default::default() }));
     let revision = answer.unwrap().header.unwrap().revision.to_string();
@@ -111,4 +116,35 @@ fn who_compacts_and_defragments_a_full_store_can_write_at_once() {
     etcdctl(&["defrag"]).unwrap();
     etcdctl(&["alarm", "disarm"]).unwrap();
     assert_eq!(etcdctl(&["put", "k", "small"]).unwrap(), "OK\n");
+}
+
+#[test]
+fn an_alarm_ends_by_itself_unless_a_client_has_raised_it() {
+    let mut cluster = Cluster::start(1, &["--quota-backend-bytes=1048576"]);
+    let (runtime, url) = (runtime(), cluster.members[0].client_url.clone());
+    let alarms =
+        |cluster: &Cluster, request| runtime.block_on(cluster.client().alarm(request)).unwrap().alarms;
+    let raised = |cluster: &Cluster| alarms(cluster, pb::AlarmRequest::default());
+    let restart = |cluster: &mut Cluster| {
+        cluster.members[0].kill();
+        cluster.members[0].start();
+        cluster.wait_ready();
+    };
+    fill(&url);
+    let own = wait_for("the member's alarm", || raised(&cluster).pop());
+    cluster.members[0].add_flags(&["--quota-backend-bytes=1073741824"]);
+    restart(&mut cluster);
+    wait_for("the end of the member's alarm", || raised(&cluster).is_empty().then_some(()));
+
+    let action = pb::alarm_request::AlarmAction::Activate as i32;
+    alarms(&cluster, pb::AlarmRequest { action, member_id: own.member_id, alarm: own.alarm });
+    restart(&mut cluster);
+    // The member looks at its disk four times a second.
+    let begun = Instant::now();
+    while begun.elapsed() < Duration::from_secs(1) {
+        assert_eq!(raised(&cluster), [own]);
+    }
+    assert!(process::etcdctl(&url, &[], &["put", "k", "small"]).is_err());
+    process::etcdctl(&url, &[], &["alarm", "disarm"]).unwrap();
+    assert_eq!(process::etcdctl(&url, &[], &["put", "k", "small"]).unwrap(), "OK\n");
 }

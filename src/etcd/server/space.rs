@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use proa_etcd_api::command::{Command, command::Op};
-use proa_etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction};
+use proa_etcd_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use proa_etcd_member::database::Size;
 use proa_etcd_member::node::Node;
-use proa_etcd_store::Reply;
+use proa_etcd_store::{Raiser, Reply};
 
 /// How often the disk is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -104,18 +104,22 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
         }
         // Compared with what is raised, not with what was done last: an alarm
         // may be of an earlier run, and somebody may have cleared it by hand.
-        let (low, raised) = (space.is_low(), has_raised(&node));
-        if raised != low && set_alarm(&node, low).await {
+        let low = space.is_low();
+        if must_change(node.raiser(AlarmType::Nospace), low) && set_alarm(&node, low).await {
             tracing::warn!("alarm NOSPACE is {}", if low { "raised" } else { "cleared" });
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-fn has_raised(node: &Node) -> bool {
-    let us = node.status().borrow().member_id;
-    let is_ours = |alarm: &AlarmMember| alarm.member_id == us && alarm.alarm == AlarmType::Nospace as i32;
-    node.alarms().iter().any(is_ours)
+/// Whether the member is to raise or clear its alarm. One that a client has raised stays until a client
+/// clears it.
+fn must_change(raiser: Option<Raiser>, is_short: bool) -> bool {
+    match raiser {
+        None => is_short,
+        Some(Raiser::Member) => !is_short,
+        Some(Raiser::Client) => false,
+    }
 }
 
 async fn set_alarm(node: &Node, on: bool) -> bool {

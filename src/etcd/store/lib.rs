@@ -40,6 +40,7 @@ mod view;
 mod walk;
 
 pub use ahead::soon_read;
+pub use alarms::Raiser;
 pub use auth::{AuthState, Bounds, Need, authorise};
 pub use check::{
     MAX_LEASE_TTL_S, check, check_delete_range, check_put, check_range, check_txn, is_read_only, takes_space,

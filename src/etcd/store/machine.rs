@@ -1,5 +1,6 @@
 //! The replicated state machine: one command after another.
 
+use crate::alarms::Raiser;
 use crate::auth::{AuthState, authorise, needs};
 use crate::check;
 use crate::keys;
@@ -18,7 +19,7 @@ use proa_etcd_api::etcdserverpb::{
 };
 use proa_etcd_api::mvccpb::Event;
 use proa_etcd_api::v2::{V2Error, path};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What is kept in memory of the replicated state: the head, the leases (about
@@ -28,7 +29,7 @@ use std::sync::Arc;
 pub struct Machine {
     pub(crate) head: Head,
     pub(crate) leases: BTreeMap<i64, LeaseRecord>,
-    pub(crate) alarms: BTreeSet<(u64, i32)>,
+    pub(crate) alarms: BTreeMap<(u64, i32), Raiser>,
     pub(crate) auth: Arc<AuthState>,
     v2: v2::Head,
     v2_asks_users: bool,
@@ -114,9 +115,10 @@ impl Machine {
                 (None, _) | (_, None) => return Err(Corrupt { what: "lease", key }),
             }
         }
-        let mut alarms = BTreeSet::new();
-        for key in view.keys(keys::ALARM, &keys::after_slash(keys::ALARM)) {
-            alarms.insert(keys::split_alarm(&key).ok_or(Corrupt { what: "alarm", key })?);
+        let mut alarms = BTreeMap::new();
+        for (key, stored) in view.scan(keys::ALARM, &keys::after_slash(keys::ALARM)) {
+            let alarm = keys::split_alarm(&key).zip(Raiser::decode(&stored));
+            alarms.extend([alarm.ok_or(Corrupt { what: "alarm", key })?]);
         }
         let auth = Arc::new(AuthState::load(view)?);
         let (v2, v2_asks_users) = (v2::head(view)?, v2::asks_users(view));
@@ -162,10 +164,13 @@ impl Machine {
                 return Outcome::without_events(Err(error));
             }
         }
+        if let Some(Op::Alarm(request)) = command.op.as_ref().filter(|_| requester.is_member) {
+            return Outcome::without_events(Ok(Reply::Alarm(self.alarm(writes, request, Raiser::Member))));
+        }
         self.apply(view, writes, command)
     }
 
-    /// Applies one command, whoever wants it.
+    /// Applies one command of a client, whoever that is.
     ///
     /// `view` is the state before the batch, `writes` what the batch has
     /// written so far. Deterministic and total: the same commands give the
@@ -194,7 +199,7 @@ impl Machine {
             Op::LeaseGrant(request) => self.grant(writes, request),
             Op::LeaseRevoke(request) => self.revoke(view, writes, &request.ids, &mut events),
             Op::LeaseCheckpoint(request) => Ok(self.checkpoint(writes, request)),
-            Op::Alarm(request) => Ok(Reply::Alarm(self.alarm(writes, request))),
+            Op::Alarm(request) => Ok(Reply::Alarm(self.alarm(writes, request, Raiser::Client))),
             Op::Member(member) => crate::members::publish(view, writes, member),
             Op::Auth(change) => self.change_auth(writes, change),
             Op::V2Write(request) => {
@@ -215,13 +220,13 @@ impl Machine {
 
     /// The raised alarms, by member.
     pub fn alarms(&self) -> Vec<AlarmMember> {
-        self.alarms.iter().map(|&(member_id, alarm)| AlarmMember { member_id, alarm }).collect()
+        self.alarms.keys().map(|&(member_id, alarm)| AlarmMember { member_id, alarm }).collect()
     }
 
     /// True if this alarm is raised by any member. With
     /// [`AlarmType::Corrupt`] reads have to be refused as well.
     pub fn alarmed(&self, kind: AlarmType) -> bool {
-        self.alarms.iter().any(|&(_, alarm)| alarm == kind as i32)
+        self.alarms.keys().any(|&(_, alarm)| alarm == kind as i32)
     }
 
     /// Refuses what a raised alarm forbids. What clears space or alarms stays

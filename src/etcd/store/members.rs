@@ -32,7 +32,7 @@ impl Machine {
     /// clear them.
     pub fn forget_member(&mut self, writes: &mut Writes, id: u64) {
         writes.delete(keys::member(id));
-        self.alarms.retain(|&(member, kind)| {
+        self.alarms.retain(|&(member, kind), _| {
             if member == id {
                 writes.delete(keys::alarm(member, kind));
             }

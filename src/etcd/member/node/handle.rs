@@ -7,9 +7,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use proa_etcd_api::EtcdError;
 use proa_etcd_api::command::{Command, Proposal, Requester};
-use proa_etcd_api::etcdserverpb::{AlarmMember, Member, ResponseHeader};
+use proa_etcd_api::etcdserverpb::{AlarmMember, AlarmType, Member, ResponseHeader};
 use proa_etcd_api::url;
-use proa_etcd_store::Reply;
+use proa_etcd_store::{Raiser, Reply};
 use prost::Message as _;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -172,6 +172,12 @@ impl Node {
     /// The raised alarms, by member.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         lock(&self.shared.machine).alarms()
+    }
+
+    /// Who has raised this alarm for this member, if it is raised.
+    pub fn raiser(&self, kind: AlarmType) -> Option<Raiser> {
+        let us = self.shared.status.borrow().member_id;
+        lock(&self.shared.machine).raiser(us, kind)
     }
 
     /// Proposals of clients here that wait for their answer.

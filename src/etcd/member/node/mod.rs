@@ -23,6 +23,7 @@
 //! async move_leader(&self, u64) -> Result<(), EtcdError>
 //! async hand_over(&self)                              // before a stop
 //! alarms(&self) -> Vec<AlarmMember>                   // of the applied state
+//! raiser(&self, AlarmType) -> Option<Raiser>          // of this member's alarm
 //! stop(self)                                          // joins threads, drops the database
 //! ```
 

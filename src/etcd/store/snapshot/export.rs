@@ -113,7 +113,7 @@ fn simple(out: &mut Writer<'_>, name: &str, mut entries: Entries) -> Result<(), 
 
 fn alarms(machine: &Machine) -> Entries {
     let key = |&(member_id, alarm): &(u64, i32)| AlarmMember { member_id, alarm }.encode_to_vec();
-    machine.alarms.iter().map(|alarm| (key(alarm), Vec::new())).collect()
+    machine.alarms.keys().map(|alarm| (key(alarm), Vec::new())).collect()
 }
 
 fn auth_head(view: &dyn View) -> Result<Entries, Corrupt> {

@@ -1,8 +1,9 @@
 //! Alarms and members.
 
 use super::*;
+use proa_etcd_api::command::{Proposal, Requester};
 use proa_etcd_api::etcdserverpb::alarm_request::AlarmAction;
-use proa_etcd_store::{members, record_member};
+use proa_etcd_store::{Raiser, members, record_member};
 
 fn alarm(action: AlarmAction, member_id: u64, alarm: AlarmType) -> Op {
     Op::Alarm(AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 })
@@ -37,6 +38,38 @@ fn alarms_are_raised_listed_and_cleared() {
     ];
     for (name, op, want) in cases {
         assert_eq!(told(&mut store, op), want, "{name}");
+    }
+}
+
+#[test]
+fn a_member_clears_only_what_no_client_has_raised() {
+    use AlarmAction::{Activate, Deactivate};
+    use Raiser::{Client, Member};
+    #[rustfmt::skip]
+    let cases = [
+        (&[(Member, Activate)][..],                                       Some(Member)),
+        (&[(Member, Activate), (Member, Deactivate)],                     None),
+        (&[(Member, Activate), (Client, Deactivate)],                     None),
+        (&[(Client, Activate), (Client, Deactivate)],                     None),
+        (&[(Client, Activate), (Member, Deactivate)],                     Some(Client)),
+        (&[(Client, Activate), (Member, Activate), (Member, Deactivate)], Some(Client)),
+        (&[(Member, Activate), (Client, Activate), (Member, Deactivate)], Some(Client)),
+        (&[(Client, Activate), (Client, Deactivate), (Member, Activate)], Some(Member)),
+    ];
+    for (steps, want) in cases {
+        let Store { mut machine, mut view } = Store::new();
+        for &(by, action) in steps {
+            let requester = Some(Requester { is_member: by == Member, ..Requester::default() });
+            let command = Some(Command { op: Some(alarm(action, 7, AlarmType::Nospace)) });
+            let mut writes = Writes::default();
+            machine
+                .apply_proposal(&view, &mut writes, &Proposal { id: 1, command, requester })
+                .reply
+                .unwrap();
+            view.apply(&writes);
+        }
+        assert_eq!(machine.raiser(7, AlarmType::Nospace), want, "{steps:?}");
+        assert_eq!(Machine::load(&view), Ok(machine), "{steps:?}");
     }
 }
 
