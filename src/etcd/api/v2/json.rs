@@ -145,15 +145,21 @@ pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
 
 /// How many bytes at the beginning are ASCII and are written as they are.
 fn plain_bytes(text: &[u8]) -> usize {
-    const AT_ONCE: usize = 16;
-    // Without a branch: then the processor compares all bytes of a block at once.
-    let is_plain = |&byte: &u8| {
-        let is_markup = (byte == b'<') | (byte == b'>') | (byte == b'&');
-        (byte.cast_signed() >= 0x20) & (byte != b'"') & (byte != b'\\') & !is_markup
-    };
-    let is_all_plain = |block: &&[u8; AT_ONCE]| block.iter().fold(true, |all, byte| all & is_plain(byte));
-    let in_blocks = AT_ONCE * text.as_chunks().0.iter().take_while(is_all_plain).count();
-    in_blocks + text[in_blocks..].iter().take_while(|byte| is_plain(byte)).count()
+    let in_words =
+        8 * text.as_chunks().0.iter().take_while(|word| is_plain(u64::from_ne_bytes(**word))).count();
+    let rest = text[in_words..].iter().take_while(|byte| byte.is_ascii() && !is_escaped(char::from(**byte)));
+    in_words + rest.count()
+}
+
+/// Whether that holds for all eight bytes of a word. A build for size compares no bytes at once by itself.
+fn is_plain(word: u64) -> bool {
+    let each = |byte| u64::from_ne_bytes([byte; 8]);
+    // Among bytes of ASCII a difference has a top bit only if one of them is too small.
+    let below = |word: u64, limit| word.wrapping_sub(each(limit));
+    let equal = |byte| below(word ^ each(byte), 1);
+    let marks =
+        word | below(word, b' ') | equal(b'"') | equal(b'\\') | equal(b'<') | equal(b'>') | equal(b'&');
+    marks & each(0x80) == 0
 }
 
 fn is_escaped(char: char) -> bool {
@@ -238,6 +244,11 @@ mod tests {
             text[place] = byte;
             let is_plain = byte.is_ascii() && !is_escaped(char::from(byte));
             assert_eq!(plain_bytes(&text), if is_plain { 40 } else { place }, "{byte} at {place}");
+            assert_eq!(
+                super::is_plain(u64::from_ne_bytes(text.as_chunks().0[place / 8])),
+                is_plain,
+                "{byte}"
+            );
         }
     }
 
