@@ -2,15 +2,16 @@
 
 use proa_etcd_api::command::{Command, command::Op};
 
-use crate::keys;
+use crate::{keys, v2};
 
-/// What all versions begin with of the user key that a command reads first.
+/// What all versions begin with of the user key that a command reads first, or the key of its node.
 /// It is a guess for [`crate::View::look_ahead`]: a wrong one costs a little time.
 pub fn soon_read(command: &Command) -> Option<Vec<u8>> {
     match command.op.as_ref()? {
         Op::Put(request) => Some(keys::versions_of(&request.key)),
         Op::DeleteRange(request) => Some(keys::versions_of(&request.key)),
         Op::Txn(request) => Some(keys::versions_of(&request.compare.first()?.key)),
+        Op::V2Write(request) => Some(v2::node_key(&request.path)),
         Op::Compaction(_)
         | Op::LeaseGrant(_)
         | Op::LeaseRevoke(_)
@@ -18,7 +19,6 @@ pub fn soon_read(command: &Command) -> Option<Vec<u8>> {
         | Op::Alarm(_)
         | Op::Member(_)
         | Op::Auth(_)
-        | Op::V2Write(_)
         | Op::V2Expire(_) => None,
     }
 }
@@ -27,6 +27,7 @@ pub fn soon_read(command: &Command) -> Option<Vec<u8>> {
 mod tests {
     use std::cell::RefCell;
 
+    use proa_etcd_api::command::V2Write;
     use proa_etcd_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, TxnRequest};
 
     use super::*;
@@ -55,6 +56,7 @@ mod tests {
             Op::Put(PutRequest { key: "a\0".into(), ..PutRequest::default() }),
             Op::DeleteRange(DeleteRangeRequest { key: "b".into(), ..DeleteRangeRequest::default() }),
             Op::Txn(TxnRequest { compare, ..TxnRequest::default() }),
+            Op::V2Write(V2Write { path: "/1/d".into(), ..V2Write::default() }),
         ] {
             let (view, command) = (Asked::default(), Command { op: Some(op) });
             Machine::load(&view).expect("a new store").apply(&view, &mut Writes::default(), &command);

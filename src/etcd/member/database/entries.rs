@@ -20,9 +20,9 @@ const HEADER_BYTES: usize = 8 + 2 + 2;
 /// What an entry takes in the table of places.
 const PLACE_BYTES: usize = 8;
 /// Subjects that are looked at while all readers wait: some microseconds.
-const AHEAD_AT_ONCE: usize = 64;
+pub(super) const AHEAD_AT_ONCE: usize = 64;
 /// What the processor takes from memory at once.
-const CACHE_LINE_BYTES: usize = 64;
+pub(super) const CACHE_LINE_BYTES: usize = 64;
 
 /// An entry as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -123,12 +123,13 @@ impl Newest {
         Some((key, record))
     }
 
-    /// Prepares for writes of these subjects, unless all are at hand anyway.
-    pub fn look_ahead(&self, subjects: impl Iterator<Item = Vec<u8>>) {
-        if self.amount() != Amount::Few {
-            let subjects: Vec<_> = subjects.collect();
+    /// Prepares for writes of these subjects and nodes, unless all are at hand anyway.
+    pub fn look_ahead(&self, soon_read: impl Iterator<Item = Vec<u8>>) {
+        if self.amount() != Amount::Few || self.nodes.about_bytes() as u64 > FEW_BYTES {
+            let (nodes, subjects): (Vec<_>, _) = soon_read.partition(|key| key.starts_with(NODES[0]));
             self.heads.look_ahead(&subjects);
             self.whole.look_ahead(&subjects);
+            self.nodes.look_ahead(&nodes);
         }
     }
 

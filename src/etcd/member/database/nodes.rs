@@ -5,12 +5,14 @@
 //! what was not used for long makes way. An entry holds for views as those of [`super::newest`] do.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::hint::black_box;
 use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashTable;
 use proa_etcd_store::Entry;
 use proa_etcd_store::v2::NODES;
 
+use super::entries::{AHEAD_AT_ONCE, CACHE_LINE_BYTES};
 use crate::lock;
 
 /// Parts with a lock each. A part of millions of nodes moves to a larger table in milliseconds.
@@ -19,6 +21,8 @@ const SHARDS: usize = 64;
 const LARGEST_SHARE: usize = 8;
 /// What a node takes beside its bytes, in a table that is half full.
 const PLACE_BYTES: usize = 2 * size_of::<Node>();
+/// So much of a node is fetched ahead. The processor fetches what follows while it copies.
+const AHEAD_BYTES: usize = 512;
 /// A table with room for so many times its nodes becomes smaller.
 const SPARSE: usize = 8;
 
@@ -62,10 +66,37 @@ impl Nodes {
         }
     }
 
+    /// The number of a key's part, and its hash there.
+    fn hash(&self, key: &[u8]) -> (usize, u32) {
+        let hash = self.hasher.hash_one(key);
+        ((hash >> 32) as usize % SHARDS, hash as u32)
+    }
+
     /// The part of a key, locked, and its hash there.
     fn shard(&self, key: &[u8]) -> (MutexGuard<'_, Shard>, u32) {
-        let hash = self.hasher.hash_one(key);
-        (lock(&self.shards[(hash >> 32) as usize % SHARDS]), hash as u32)
+        let (shard, hash) = self.hash(key);
+        (lock(&self.shards[shard]), hash)
+    }
+
+    /// What all nodes take, to judge by one part.
+    pub fn about_bytes(&self) -> usize {
+        SHARDS * lock(&self.shards[0]).bytes
+    }
+
+    /// Brings these nodes near the processor, as [`super::entries::Entries::look_ahead`] does with versions.
+    pub fn look_ahead(&self, keys: &[Vec<u8>]) {
+        for keys in keys.chunks(AHEAD_AT_ONCE).filter(|keys| keys.len() > 1) {
+            let hashes: Vec<_> = keys.iter().map(|key| self.hash(key)).collect();
+            let shards: Vec<_> = self.shards.iter().map(lock).collect();
+            let guess = |(shard, hash): (usize, u32)| shards[shard].nodes.iter_hash(spread(hash)).next();
+            let nodes: Vec<_> = hashes.into_iter().filter_map(guess).collect();
+            let found: Vec<_> = nodes.into_iter().map(|node| &node.bytes[..]).collect();
+            for place in (0..AHEAD_BYTES).step_by(CACHE_LINE_BYTES) {
+                for bytes in &found {
+                    black_box(bytes.get(place).copied());
+                }
+            }
+        }
     }
 
     /// The record that a view after the write `seen` has; nothing if that is not known.
@@ -210,6 +241,20 @@ mod tests {
         assert_eq!(nodes.get(&key(0), 6), Some(vec![6; 5]));
         nodes.put(&key(0), None, 7, || true);
         assert_eq!(nodes.get(&key(0), 7), None);
+    }
+
+    #[test]
+    fn a_look_ahead_at_known_and_unknown_nodes_changes_nothing() {
+        let nodes = Nodes::new(1 << 30);
+        for number in 0..2000 {
+            nodes.put(&key(number), Some(&vec![1; number]), 1, || true);
+        }
+        let before = taken(&nodes);
+        nodes.look_ahead(&(0..4000).map(key).collect::<Vec<_>>());
+        assert_eq!(taken(&nodes), before);
+        for number in 0..4000 {
+            assert_eq!(nodes.get(&key(number), 1), (number < 2000).then(|| vec![1; number]), "{number}");
+        }
     }
 
     #[test]
