@@ -7,7 +7,7 @@ use crate::view::Writes;
 use proa_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use proa_etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 
-/// Who raises or clears an alarm. A member cannot clear what a client has raised.
+/// Who raises or clears an alarm. The order is their rank: a member cannot clear what a client has raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Raiser {
     /// A member, for what it has noticed.

@@ -164,10 +164,7 @@ impl Machine {
                 return Outcome::without_events(Err(error));
             }
         }
-        if let Some(Op::Alarm(request)) = command.op.as_ref().filter(|_| requester.is_member) {
-            return Outcome::without_events(Ok(Reply::Alarm(self.alarm(writes, request, Raiser::Member))));
-        }
-        self.apply(view, writes, command)
+        self.perform(view, writes, command, if requester.is_member { Raiser::Member } else { Raiser::Client })
     }
 
     /// Applies one command of a client, whoever that is.
@@ -180,6 +177,11 @@ impl Machine {
     /// # Panics
     /// If the view holds an entry that this crate did not write.
     pub fn apply(&mut self, view: &dyn View, writes: &mut Writes, command: &Command) -> Outcome {
+        self.perform(view, writes, command, Raiser::Client)
+    }
+
+    /// Applies a command. Only for an alarm it matters `by` whom.
+    fn perform(&mut self, view: &dyn View, writes: &mut Writes, command: &Command, by: Raiser) -> Outcome {
         let Some(op) = &command.op else {
             return Outcome::without_events(Ok(Reply::Nothing));
         };
@@ -199,7 +201,7 @@ impl Machine {
             Op::LeaseGrant(request) => self.grant(writes, request),
             Op::LeaseRevoke(request) => self.revoke(view, writes, &request.ids, &mut events),
             Op::LeaseCheckpoint(request) => Ok(self.checkpoint(writes, request)),
-            Op::Alarm(request) => Ok(Reply::Alarm(self.alarm(writes, request, Raiser::Client))),
+            Op::Alarm(request) => Ok(Reply::Alarm(self.alarm(writes, request, by))),
             Op::Member(member) => crate::members::publish(view, writes, member),
             Op::Auth(change) => self.change_auth(writes, change),
             Op::V2Write(request) => {
