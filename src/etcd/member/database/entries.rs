@@ -78,10 +78,10 @@ impl Entries {
     ///
     /// Among millions of entries a search waits for memory three times. The processor waits for many at
     /// once if little else lies between them, and no lock. Everybody else holds one lock at a time.
-    pub fn look_ahead(&self, subjects: &[Vec<u8>]) {
+    pub fn look_ahead(&self, subjects: &[impl AsRef<[u8]>]) {
         for subjects in subjects.chunks(AHEAD_AT_ONCE).filter(|subjects| subjects.len() > 1) {
             let hashes: Vec<u64> =
-                subjects.iter().map(|subject| self.hasher.hash_one(&subject[..])).collect();
+                subjects.iter().map(|subject| self.hasher.hash_one(subject.as_ref())).collect();
             let shards: Vec<_> = self.shards.iter().map(lock).collect();
             let mut found = Vec::with_capacity(hashes.len());
             for hash in hashes {

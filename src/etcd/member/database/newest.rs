@@ -124,9 +124,10 @@ impl Newest {
     }
 
     /// Prepares for writes of these subjects and nodes, unless all are at hand anyway.
-    pub fn look_ahead(&self, soon_read: impl Iterator<Item = Vec<u8>>) {
+    pub fn look_ahead(&self, soon_read: impl Iterator<Item = impl AsRef<[u8]>>) {
         if self.amount() != Amount::Few || self.nodes.about_bytes() as u64 > FEW_BYTES {
-            let (nodes, subjects): (Vec<_>, _) = soon_read.partition(|key| key.starts_with(NODES[0]));
+            let (nodes, subjects): (Vec<_>, _) =
+                soon_read.partition(|key| key.as_ref().starts_with(NODES[0]));
             self.heads.look_ahead(&subjects);
             self.whole.look_ahead(&subjects);
             self.nodes.look_ahead(&nodes);
@@ -192,6 +193,9 @@ impl Newest {
     /// all before of their key, and the end of old ones.
     pub fn written(&self, writes: &Writes, number: u64) {
         let written = |[from, end]: [&[u8]; 2]| writes.range(from, end);
+        // These were just read, but RocksDB's write has pushed them out of the processor's cache.
+        let nodes = written(NODES).map(|(key, _)| &key[..]);
+        self.look_ahead(nodes.chain(written(VERSIONS).map(|(key, _)| subject_of(key))));
         for (key, record) in written(NODES) {
             self.nodes.put(key, record.as_deref(), number, || true);
         }

@@ -84,9 +84,9 @@ impl Nodes {
     }
 
     /// Brings these nodes near the processor, as [`super::entries::Entries::look_ahead`] does with versions.
-    pub fn look_ahead(&self, keys: &[Vec<u8>]) {
+    pub fn look_ahead(&self, keys: &[impl AsRef<[u8]>]) {
         for keys in keys.chunks(AHEAD_AT_ONCE).filter(|keys| keys.len() > 1) {
-            let hashes: Vec<_> = keys.iter().map(|key| self.hash(key)).collect();
+            let hashes: Vec<_> = keys.iter().map(|key| self.hash(key.as_ref())).collect();
             let shards: Vec<_> = self.shards.iter().map(lock).collect();
             let guess = |(shard, hash): (usize, u32)| shards[shard].nodes.iter_hash(spread(hash)).next();
             let nodes: Vec<_> = hashes.into_iter().filter_map(guess).collect();
