@@ -9,6 +9,9 @@ use proa_etcd_api::mvccpb::Event;
 use proa_etcd_api::mvccpb::event::EventType;
 use proa_etcd_store::Wants;
 
+/// So many ranges are tried in less time than a thread is woken.
+const FEW_RANGES: usize = 64;
+
 /// What a watcher wants to see. Equal interests share every encoded event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Interest {
@@ -143,6 +146,14 @@ impl<W: Copy + Ord> Groups<W> {
         }
     }
 
+    /// `false` if it is soon seen that no group wants any of `events`.
+    pub fn may_want(&self, events: &[Event]) -> bool {
+        let is_watched =
+            |key: &[u8]| self.single.contains_key(key) || self.ranges.keys().any(|range| range.covers(key));
+        self.ranges.len().saturating_mul(events.len()) > FEW_RANGES
+            || events.iter().filter_map(|event| event.kv.as_ref()).any(|entry| is_watched(&entry.key))
+    }
+
     /// For each group that wants some of `events`: its watchers and those
     /// events by their place in the list, in order.
     pub fn wanting<'a>(&'a self, events: &[Event]) -> BTreeMap<&'a Interest, (&'a BTreeSet<W>, Vec<usize>)> {
@@ -233,6 +244,7 @@ mod tests {
             }
             let events: Vec<Event> = keys.iter().map(|key| event(&[*key], EventType::Put)).collect();
             let wanting = groups.wanting(&events);
+            prop_assert!(wanting.is_empty() || groups.may_want(&events));
             for (number, interest) in kept {
                 let want: Vec<usize> =
                     (0..keys.len()).filter(|place| interest.covers(&[keys[*place]])).collect();

@@ -5,7 +5,8 @@
 //! it has caught up. A watcher whose queue is full becomes behind, so a slow
 //! reader costs nobody else anything and still misses nothing. The hand-over is
 //! under one lock: all revisions up to `distributed` were given to synced
-//! watchers, and a watcher joins them only when it needs nothing older.
+//! watchers, and a watcher joins them only when it needs nothing older. For
+//! revisions that none of them wants the distributor is not woken.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -81,7 +82,7 @@ struct State {
 /// See the module.
 pub struct Hub {
     past: Arc<dyn Past>,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 /// The events of one or more revisions, and whether they tell what was there before.
@@ -93,6 +94,7 @@ pub struct Sink {
     latest: Arc<AtomicI64>,
     overflow: Arc<Notify>,
     wanting_previous: Arc<AtomicUsize>,
+    state: Arc<Mutex<State>>,
 }
 
 impl Sink {
@@ -107,6 +109,9 @@ impl Sink {
     pub fn announce(&self, events: Arc<Vec<Event>>, with_previous: bool) {
         let Some(last) = events.last() else { return };
         self.latest.store(revision_of(last), Ordering::Release);
+        if self.state.try_lock().is_ok_and(|mut state| state.pass_over(&events)) {
+            return;
+        }
         if self.revisions.try_send((events, with_previous)).is_err() {
             self.overflow.notify_one();
         }
@@ -125,23 +130,29 @@ pub struct Source {
     revisions: mpsc::Receiver<Announced>,
     latest: Arc<AtomicI64>,
     overflow: Arc<Notify>,
-    wanting_previous: Arc<AtomicUsize>,
+    state: Arc<Mutex<State>>,
 }
 
 /// Both ends of the way from the applying thread to the hub.
 pub fn channel() -> (Sink, Source) {
     let (sender, receiver) = mpsc::channel(SINK_REVISIONS);
-    let source = Source {
-        revisions: receiver,
-        latest: Arc::default(),
-        overflow: Arc::default(),
-        wanting_previous: Arc::default(),
+    let wanting_previous = Arc::default();
+    let state = State {
+        // No revision follows this one: until the hub starts, all of them wait for it.
+        distributed: i64::MIN,
+        last_id: 0,
+        watchers: BTreeMap::new(),
+        groups: Groups::default(),
+        wanting_previous: Arc::clone(&wanting_previous),
     };
+    let state = Arc::new(Mutex::new(state));
+    let source = Source { revisions: receiver, latest: Arc::default(), overflow: Arc::default(), state };
     let sink = Sink {
         revisions: sender,
         latest: Arc::clone(&source.latest),
         overflow: Arc::clone(&source.overflow),
-        wanting_previous: Arc::clone(&source.wanting_previous),
+        wanting_previous,
+        state: Arc::clone(&source.state),
     };
     (sink, source)
 }
@@ -153,14 +164,8 @@ impl Hub {
     /// and `past`.
     pub fn start(past: Arc<dyn Past>, source: Source) -> Arc<Self> {
         let distributed = past.head().revision;
-        let state = State {
-            distributed,
-            last_id: 0,
-            watchers: BTreeMap::new(),
-            groups: Groups::default(),
-            wanting_previous: Arc::clone(&source.wanting_previous),
-        };
-        let hub = Arc::new(Self { past, state: Mutex::new(state) });
+        lock(&source.state).distributed = distributed;
+        let hub = Arc::new(Self { past, state: Arc::clone(&source.state) });
         tokio::spawn(distribute(Arc::clone(&hub), source));
         hub
     }
@@ -284,6 +289,16 @@ impl State {
             self.groups.remove(&watcher.interest, id);
             self.wanting_previous.fetch_sub(usize::from(watcher.interest.prev_kv), Ordering::Relaxed);
         }
+    }
+
+    /// Declares events distributed if they are the next ones and no synced watcher wants them; whether it did.
+    fn pass_over(&mut self, events: &[Event]) -> bool {
+        let (Some(first), Some(last)) = (events.first(), events.last()) else { return false };
+        let is_passed = revision_of(first) == self.distributed + 1 && !self.groups.may_want(events);
+        if is_passed {
+            self.distributed = revision_of(last);
+        }
+        is_passed
     }
 
     /// Takes a watcher out of the synced ones; it needs `next` from the disk.

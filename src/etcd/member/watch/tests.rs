@@ -78,7 +78,16 @@ fn watch(hub: &Arc<Hub>, from: i64, places: usize) -> mpsc::Receiver<Delivery> {
 
 fn watch_with(hub: &Arc<Hub>, from: i64, places: usize, prev_kv: bool) -> mpsc::Receiver<Delivery> {
     let request = WatchCreateRequest { range_end: vec![0].into(), prev_kv, ..WatchCreateRequest::default() };
-    let interest = Interest::new(&request).unwrap();
+    watch_as(hub, from, places, &request)
+}
+
+fn watch_as(
+    hub: &Arc<Hub>,
+    from: i64,
+    places: usize,
+    request: &WatchCreateRequest,
+) -> mpsc::Receiver<Delivery> {
+    let interest = Interest::new(request).unwrap();
     let (queue, deliveries) = mpsc::channel(places);
     let id = hub.add(interest, from, Outlet { queue, watch_id: 1, fragment_bytes: None });
     hub.release(id);
@@ -113,6 +122,28 @@ async fn the_past_the_present_and_the_future_are_one_stream() {
     assert_eq!(revisions(&mut past, 7).await, [2, 3, 4, 5, 6, 7]);
     assert_eq!(revisions(&mut present, 7).await, [5, 6, 7]);
     assert_eq!(revisions(&mut future, 7).await, [6, 7]);
+}
+
+#[tokio::test]
+async fn what_nobody_watches_needs_no_distributor_and_overtakes_nothing() {
+    for range_end in ["", "c"] {
+        let (store, sink, hub) = start();
+        let request = WatchCreateRequest {
+            key: "b".into(),
+            range_end: range_end.into(),
+            ..WatchCreateRequest::default()
+        };
+        let mut watcher = watch_as(&hub, 0, 64, &request);
+        // The distributor does not run meanwhile.
+        for key in ["a", "c", "b", "a"] {
+            sink.announce(store.put(key), true);
+        }
+        let (queue, mut reports) = mpsc::channel(1);
+        assert!(hub.report_progress(&[], &Outlet { queue, watch_id: 1, fragment_bytes: None }));
+        assert_eq!(next(&mut reports).await.header.unwrap().revision, 3, "up to {range_end:?}");
+        assert_eq!(revisions(&mut watcher, 4).await, [4]);
+        assert_eq!(revisions(&mut watch(&hub, 2, 64), 5).await, [2, 3, 4, 5]);
+    }
 }
 
 #[tokio::test]
