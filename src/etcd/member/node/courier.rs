@@ -73,7 +73,8 @@ impl<T> Drop for Running<'_, T> {
     }
 }
 
-fn deliver<T>(answers: Answers<T>) {
+/// Answers from the calling thread.
+pub(super) fn deliver<T>(answers: Answers<T>) {
     for (waiter, answer) in answers {
         // It may have given up meanwhile.
         let _ = waiter.send(answer);

@@ -108,10 +108,21 @@ impl Node {
         let id = self.shared.own_id();
         let body: Bytes = Proposal { id, command: Some(command), requester }.encode_to_vec().into();
         let (waiter, done) = oneshot::channel();
-        lock(&self.shared.waiters).insert(id, waiter);
+        let asked = {
+            let mut waiters = lock(&self.shared.waiters);
+            waiters.insert(id, waiter);
+            // Several writes keep the threads awake by themselves.
+            (waiters.len() == 1).then(Instant::now)
+        };
         let mut forget = Forget { shared: &self.shared, id, is_known: true };
         self.shared.core.send(ToCore::Propose { id, body }).map_err(|_| EtcdError::Stopped)?;
+        if let Some(asked) = asked {
+            self.shared.vigil.keep(asked, || !done.is_empty()).await;
+        }
         let answer = self.wait(done).await;
+        if let Some(asked) = asked {
+            self.shared.vigil.answered(asked.elapsed());
+        }
         forget.is_known = matches!(answer, Err(EtcdError::Timeout));
         if forget.is_known {
             add(&METRICS.proposals_failed);

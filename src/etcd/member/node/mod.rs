@@ -57,6 +57,7 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 mod types;
+mod vigil;
 mod writer;
 
 pub use error::NodeError;
