@@ -18,7 +18,6 @@ use proa_etcd_store::{Machine, Overlay, Reply, Writes, record_member, soon_read}
 use prost::Message as _;
 
 use super::changes::ChangeDone;
-use super::courier::deliver;
 use super::meta;
 use super::nearby::Jobs;
 use super::outbox::Outbox;
@@ -287,11 +286,7 @@ impl<S: Storage> Applier<S> {
             }
         }
         // Whoever wakes up wants the lock for its next request.
-        if self.shared.vigil.is_kept() {
-            deliver(answers);
-        } else {
-            self.shared.courier.send(answers);
-        }
+        self.shared.courier.send(answers);
         for (done, outcome) in work.changes {
             let members = || lock(&self.shared.members).clone();
             done(outcome.map(|member| MembersChanged { member, members: members() }));

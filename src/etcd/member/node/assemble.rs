@@ -24,7 +24,6 @@ use super::outbox::Outbox;
 use super::pace::Pace;
 use super::shared::{Shared, ToCore, ViewCell};
 use super::types::{AuthStamp, NodeConfig, Status};
-use super::vigil::Vigil;
 use super::writer::Writer;
 use crate::database::{CopiedFile, DatabaseError, Staged, Storage};
 use crate::log::disk::Disk;
@@ -62,7 +61,6 @@ pub(super) fn share<D: Disk, S>(
         core,
         waiters: Mutex::default(),
         courier: Courier::new(),
-        vigil: Vigil::new(),
         asked: Mutex::default(),
         next_id: AtomicU64::new((nonce & 0xffff_ffff) << 32),
         view: ViewCell::default(),

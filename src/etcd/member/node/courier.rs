@@ -12,24 +12,31 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot::Sender;
 
+use super::vigil::Vigil;
 use crate::lock;
 
 /// Who waits, and for what.
 type Answers<T> = Vec<(Sender<T>, T)>;
 
-/// While it runs: what wakes it, and what it is to bring.
-pub(super) struct Courier<T>(Mutex<Option<(Arc<File>, Answers<T>)>>);
+/// Seen by those who wait, and by who answers them.
+pub(super) struct Courier<T> {
+    /// While it runs: what wakes it, and what it is to bring.
+    errand: Mutex<Option<(Arc<File>, Answers<T>)>>,
+    /// Who keeps it is awake, and takes an answer directly.
+    pub(super) vigil: Vigil,
+}
 
 impl<T> Courier<T> {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(None))
+        Self { errand: Mutex::new(None), vigil: Vigil::new() }
     }
 
     /// Answers, also if nobody runs [`Courier::run`]. Several answers are work for several threads.
     pub(super) fn send(&self, mut answers: Answers<T>) {
         let mut bell = None;
         if answers.len() == 1
-            && let Some((file, waiting)) = &mut *lock(&self.0)
+            && !self.vigil.is_kept()
+            && let Some((file, waiting)) = &mut *lock(&self.errand)
         {
             waiting.append(&mut answers);
             bell = Some(Arc::clone(file));
@@ -41,7 +48,7 @@ impl<T> Courier<T> {
     }
 
     fn take(&self) -> Answers<T> {
-        lock(&self.0).as_mut().map(|(_, waiting)| std::mem::take(waiting)).unwrap_or_default()
+        lock(&self.errand).as_mut().map(|(_, waiting)| std::mem::take(waiting)).unwrap_or_default()
     }
 
     /// Brings answers until the future is dropped.
@@ -53,7 +60,7 @@ impl<T> Courier<T> {
         };
         // SAFETY: the file stays open for as long as a clone of it lives.
         let bell = unsafe { AsyncFd::register_with_interest(Arc::clone(&file), Interest::READABLE) }?;
-        *lock(&self.0) = Some((file, Vec::new()));
+        *lock(&self.errand) = Some((file, Vec::new()));
         let _running = Running(self);
         loop {
             // Each write is an event, so the counter is never read: it has 64 bits.
@@ -68,13 +75,13 @@ struct Running<'a, T>(&'a Courier<T>);
 
 impl<T> Drop for Running<'_, T> {
     fn drop(&mut self) {
-        let left = lock(&self.0.0).take();
+        let left = lock(&self.0.errand).take();
         deliver(left.map(|(_, waiting)| waiting).unwrap_or_default());
     }
 }
 
 /// Answers from the calling thread.
-pub(super) fn deliver<T>(answers: Answers<T>) {
+fn deliver<T>(answers: Answers<T>) {
     for (waiter, answer) in answers {
         // It may have given up meanwhile.
         let _ = waiter.send(answer);

@@ -117,11 +117,11 @@ impl Node {
         let mut forget = Forget { shared: &self.shared, id, is_known: true };
         self.shared.core.send(ToCore::Propose { id, body }).map_err(|_| EtcdError::Stopped)?;
         if let Some(asked) = asked {
-            self.shared.vigil.keep(asked, || !done.is_empty()).await;
+            self.shared.courier.vigil.keep(asked, || !done.is_empty()).await;
         }
         let answer = self.wait(done).await;
         if let Some(asked) = asked {
-            self.shared.vigil.answered(asked.elapsed());
+            self.shared.courier.vigil.answered(asked.elapsed());
         }
         forget.is_known = matches!(answer, Err(EtcdError::Timeout));
         if forget.is_known {

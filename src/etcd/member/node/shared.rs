@@ -17,7 +17,6 @@ use super::changes::ChangeDone;
 use super::courier::Courier;
 use super::pace::Pace;
 use super::types::{Answerer, AuthStamp, EventSink, MemberChange, ReadView, Status, TokenSink, V2Sink};
-use super::vigil::Vigil;
 use crate::lock;
 use crate::peer::{Incoming, Peers};
 
@@ -62,7 +61,6 @@ pub(super) struct Shared {
     /// Clients of this member that wait for a proposal.
     pub(super) waiters: Mutex<HashMap<u64, Waiter<Reply>>>,
     pub(super) courier: Courier<Result<Reply, EtcdError>>,
-    pub(super) vigil: Vigil,
     /// Questions this member asked the leader.
     pub(super) asked: Mutex<HashMap<u64, oneshot::Sender<Result<Bytes, EtcdError>>>>,
     pub(super) next_id: AtomicU64,
