@@ -195,7 +195,8 @@ impl Newest {
         let written = |[from, end]: [&[u8]; 2]| writes.range(from, end);
         // These were just read, but RocksDB's write has pushed them out of the processor's cache.
         let nodes = written(NODES).map(|(key, _)| &key[..]);
-        self.look_ahead(nodes.chain(written(VERSIONS).map(|(key, _)| subject_of(key))));
+        let subjects = written(VERSIONS).filter_map(|(key, record)| record.as_ref().map(|_| subject_of(key)));
+        self.look_ahead(nodes.chain(subjects));
         for (key, record) in written(NODES) {
             self.nodes.put(key, record.as_deref(), number, || true);
         }
