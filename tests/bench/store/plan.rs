@@ -134,7 +134,7 @@ impl Row {
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
     Row { name: "memory, 1 member",               store: Store::Single,  job: Job::Memory,                units: &[(Unit::Memory, Some(0.4))] },
-    Row { name: "put, 1 client, 1 member",        store: Store::Single,  job: Job::Load(1, Work::Put),    units: &[(Unit::Rate, Some(1.2)), (Unit::P99, None)] },
+    Row { name: "put, 1 client, 1 member",        store: Store::Single,  job: Job::Load(1, Work::Put),    units: SINGLE_PUTS },
     Row { name: "get, 1000 clients, 1 member",    store: Store::Single,  job: Job::Load(1000, Work::Get), units: RATE },
     Row { name: "watch, 1000 watchers, 1 member", store: Store::Single,  job: Job::Watchers(1000),        units: &[(Unit::Events, Some(1.5)), (Unit::Processor, None)] },
     Row { name: "put, 256 clients, 1 member",     store: Store::Single,  job: Job::Load(256, Work::Put),  units: PUTS },
@@ -149,6 +149,7 @@ pub const ROWS: &[Row] = &[
 ];
 const PUTS: &[(Unit, Option<f64>)] =
     &[(Unit::Rate, Some(1.4)), (Unit::Processor, Some(0.6)), (Unit::P99, None)];
+const SINGLE_PUTS: &[(Unit, Option<f64>)] = &[(Unit::Rate, Some(1.2)), (Unit::Processor, None), PUTS[2]];
 const MANY_PUTS: &[(Unit, Option<f64>)] = &[PUTS[0], PUTS[1], (Unit::P99, Some(0.8))];
 const RATE: &[(Unit, Option<f64>)] = &[(Unit::Rate, Some(1.4)), (Unit::Processor, None)];
 const V2: &[(Unit, Option<f64>)] = &[(Unit::Rate, Some(1.5)), (Unit::Processor, None)];
