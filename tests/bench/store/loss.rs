@@ -16,15 +16,16 @@ fn client(url: &str) -> Client {
     Client::with_timeouts(&[url.to_owned()], TRY).expect("a URL made here")
 }
 
-/// Kills the only member, starts it again, and counts from there to the first linearizable read.
+/// Kills the only member, starts it again, and counts from the kill to the first linearizable read.
 pub async fn restart_ms(servers: &mut Servers) -> f64 {
-    servers.kill(0);
+    let killed = servers.kill(0);
     servers.restart(0);
     let url = &servers.urls[0];
     let reads = async || {
         client(url).range(RangeRequest { key: "warm".into(), ..RangeRequest::default() }).await.is_ok()
     };
-    until("a read", PATIENCE, reads).await.as_secs_f64() * 1_000.0
+    until("a read", PATIENCE, reads).await;
+    killed.elapsed().as_secs_f64() * 1_000.0
 }
 
 /// Kills the leader, and counts from there to the first write that another member takes. Then the
@@ -39,11 +40,12 @@ pub async fn new_leader_ms(servers: &mut Servers) -> f64 {
         }
     }
     let leader = leader.expect("a leader");
-    servers.kill(leader);
+    let killed = servers.kill(leader);
     let other = &servers.urls[(leader + 1) % servers.urls.len()];
     let writes =
         async || client(other).put(PutRequest { key: "warm".into(), ..PutRequest::default() }).await.is_ok();
-    let took = until("a write", PATIENCE, writes).await;
+    until("a write", PATIENCE, writes).await;
+    let took = killed.elapsed();
     servers.restart(leader);
     servers.wait().await;
     took.as_secs_f64() * 1_000.0

@@ -128,14 +128,17 @@ impl Servers {
         servers
     }
 
-    /// Kills a member in the middle of whatever it does.
-    pub fn kill(&mut self, number: usize) {
+    /// Kills a member in the middle of whatever it does, and tells when. A large process takes some tenths of
+    /// a second to end, and the others may have a new leader by then.
+    pub fn kill(&mut self, number: usize) -> Instant {
+        let killed = Instant::now();
         self.processes[number].kill().expect("a process that runs");
-        self.processes[number].wait().expect("a child");
+        killed
     }
 
-    /// Starts a member again that was killed.
+    /// Starts a member again that was killed, as soon as it has ended.
     pub fn restart(&mut self, number: usize) {
+        self.processes[number].wait().expect("a child");
         self.processes[number] = spawn(&self.folder, number, &self.lines[number]);
     }
 
@@ -158,17 +161,16 @@ impl Servers {
     }
 }
 
-/// How long it takes until `is_so`, which is asked again and again.
+/// Waits until `is_so`, which is asked again and again.
 ///
 /// # Panics
 /// After `patience`, for want of `what`.
-pub async fn until(what: &str, patience: Duration, is_so: impl AsyncFn() -> bool) -> Duration {
+pub async fn until(what: &str, patience: Duration, is_so: impl AsyncFn() -> bool) {
     let begun = Instant::now();
     while !is_so().await {
         assert!(begun.elapsed() < patience, "waited {patience:?} for {what}");
         tokio::time::sleep(PAUSE).await;
     }
-    begun.elapsed()
 }
 
 fn spawn(folder: &tempfile::TempDir, number: usize, line: &[String]) -> Child {
