@@ -29,6 +29,9 @@ use crate::database::{DatabaseError, Staged, Storage};
 use crate::lock;
 use crate::metrics::{METRICS, SLOW_APPLY, add};
 
+/// So many clients of this member are answered without waiting for later entries: the server's threads would
+/// have nothing to do meanwhile. For fewer, another write to the database is not worth its cost.
+pub(super) const ANSWERED_TOGETHER: usize = 16;
 /// How long nothing may come before the applier tidies up.
 pub(super) const IDLE_LOOK: Duration = Duration::from_secs(1);
 /// Longest wait for readers of the old state when a snapshot replaces it.
@@ -135,7 +138,10 @@ impl<S: Storage> Applier<S> {
         match job {
             ToApplier::Entries(entries) => {
                 let before = lock(&self.shared.machine).head().revision;
-                let records = self.apply(entries);
+                let (mut entries, mut records) = (entries.into_iter(), 0);
+                while entries.len() > 0 {
+                    records += self.apply(&mut entries);
+                }
                 let revisions = lock(&self.shared.machine).head().revision - before;
                 self.step_after(revisions, records);
             }
@@ -157,10 +163,10 @@ impl<S: Storage> Applier<S> {
         self.database.as_ref().expect("only a replacement takes it away, and puts one back")
     }
 
-    /// Applies entries; the number of records that were written.
-    fn apply(&mut self, entries: Vec<Decided>) -> usize {
+    /// Applies entries until [`ANSWERED_TOGETHER`] can be answered; the number of records that were written.
+    fn apply(&mut self, entries: impl Iterator<Item = Decided>) -> usize {
         let begun = Instant::now();
-        let count = entries.len() as u64;
+        let (mut count, mut own) = (0, 0);
         let mut work = Work::default();
         {
             let view = self.database().snapshot();
@@ -177,9 +183,15 @@ impl<S: Storage> Applier<S> {
                     *bytes += size_bytes;
                     *bytes >> 20 != told_mib
                 });
+                let earlier = work.replies.len();
                 match decided.change {
                     Some(changed) => self.apply_change(changed, &mut machine, &mut work),
                     None => apply_normal(&mut machine, &view, &decided.entry, &mut work),
+                }
+                count += 1;
+                own += work.replies[earlier..].iter().filter(|(id, _)| self.is_own(*id)).count();
+                if own >= ANSWERED_TOGETHER {
+                    break;
                 }
             }
             meta::put_position(&mut work.writes, self.applied, &self.members);
@@ -198,6 +210,11 @@ impl<S: Storage> Applier<S> {
         }
         self.flush_when_due();
         records
+    }
+
+    /// Whether the client of this proposal waits at this member.
+    fn is_own(&self, id: u64) -> bool {
+        id >> 32 == self.own_ids
     }
 
     fn apply_change(&mut self, changed: Changed, machine: &mut Machine, work: &mut Work) {
@@ -279,7 +296,7 @@ impl<S: Storage> Applier<S> {
                 if let Ok(reply) = &reply {
                     METRICS.count(reply);
                 }
-                if id >> 32 == self.own_ids {
+                if self.is_own(id) {
                     done.push(id);
                     answers.extend(waiters.remove(&id).map(|waiter| (waiter, reply)));
                 }

@@ -10,13 +10,16 @@ use proa_etcd_api::command::Proposal;
 use proa_etcd_replica::{Role, Standing};
 use prost::Message as _;
 
+use super::applier::ANSWERED_TOGETHER;
 use super::core::Core;
 use crate::lock;
 use crate::peer::frame::Frame;
 
-/// Proposals in one entry, and their bytes.
+/// Proposals in one batch, and their bytes.
 const MAX_BATCH: usize = 8_192;
 const MAX_BATCH_BYTES: usize = 4 << 20;
+/// Entries that a member without others makes of one batch.
+const MOST_PARTS: usize = 4;
 /// Writes in flight above which proposals gather: the batch is what came in
 /// while the disk was busy. Two, so that the disk is never idle between them.
 const MAX_WRITES_IN_FLIGHT: usize = 2;
@@ -106,29 +109,35 @@ impl Core {
             if batch.is_empty() {
                 continue;
             }
-            match self.replica.propose(Vec::new(), encode_batch(&batch)) {
-                Ok(_) => {
-                    for Pending { id, body, origin } in batch {
-                        if origin.is_none() {
-                            self.state.outstanding.insert(id, (term, body));
-                        }
-                    }
-                }
-                // Full, or handing over: they wait where they were.
-                Err(_) => {
-                    for pending in batch.into_iter().rev() {
-                        self.state.pending_bytes += pending.body.len();
-                        self.state.pending.push_front(pending);
-                    }
-                    return;
-                }
+            if !self.append(batch.into(), term) {
+                return;
             }
             // Let the write begin before more is gathered.
             self.perform();
         }
     }
 
-    /// Takes what goes into one entry of `term`; what was forwarded to this member
+    /// Makes entries of a batch; `false` if raft does not take all of them.
+    fn append(&mut self, mut batch: VecDeque<Pending>, term: u64) -> bool {
+        for length in parts(batch.len(), self.replica.leads_alone()) {
+            if self.replica.propose(Vec::new(), encode_batch(&batch.make_contiguous()[..length])).is_err() {
+                // Full, or handing over: they wait where they were.
+                for pending in batch.into_iter().rev() {
+                    self.state.pending_bytes += pending.body.len();
+                    self.state.pending.push_front(pending);
+                }
+                return false;
+            }
+            for Pending { id, body, origin } in batch.drain(..length) {
+                if origin.is_none() {
+                    self.state.outstanding.insert(id, (term, body));
+                }
+            }
+        }
+        true
+    }
+
+    /// Takes what goes into one write of `term`; what was forwarded to this member
     /// as the leader of another one is given back on the way.
     fn next_batch(&mut self, term: u64) -> Vec<Pending> {
         let mut batch = Vec::new();
@@ -176,6 +185,15 @@ impl Core {
     }
 }
 
+/// How many of so many proposals each entry takes.
+///
+/// An entry is applied whole before any of its clients is answered. Of several, the first is answered while the
+/// next is applied. With other members there is one: each would be a message to all of them.
+fn parts(proposals: usize, is_alone: bool) -> impl Iterator<Item = usize> {
+    let count = if is_alone { (proposals / ANSWERED_TOGETHER).clamp(1, MOST_PARTS) } else { 1 };
+    (0..count).map(move |part| (proposals + part) / count)
+}
+
 /// The bytes of a `Batch`; each body is a `Proposal` already.
 fn encode_batch(batch: &[Pending]) -> Vec<u8> {
     let total: usize = batch.iter().map(|pending| pending.body.len() + 6).sum();
@@ -192,6 +210,22 @@ mod tests {
     use super::*;
     use proa_etcd_api::command::{Batch, Command, command::Op};
     use proa_etcd_api::etcdserverpb::Member;
+
+    #[test]
+    fn only_a_member_without_others_cuts_a_batch_into_entries() {
+        #[rustfmt::skip]
+        let cases: [(usize, bool, &[usize]); 6] = [
+            (1,    true,  &[1]),
+            (31,   true,  &[31]),
+            (33,   true,  &[16, 17]),
+            (64,   true,  &[16, 16, 16, 16]),
+            (1003, true,  &[250, 251, 251, 251]),
+            (1003, false, &[1003]),
+        ];
+        for (proposals, is_alone, want) in cases {
+            assert_eq!(parts(proposals, is_alone).collect::<Vec<_>>(), want, "{proposals}, {is_alone}");
+        }
+    }
 
     #[test]
     fn a_batch_is_its_proposals_one_after_another() {

@@ -1,6 +1,7 @@
 //! Members in one process, on loopback and in temporary folders.
 #![allow(clippy::unwrap_used)]
 
+mod answers;
 mod stopping;
 
 use std::collections::BTreeMap;
