@@ -55,6 +55,8 @@ pub(super) struct Stored {
 pub(super) struct Buffers {
     /// The size of each.
     pub bytes: u64,
+    /// Of how many tables each consists.
+    tables: u64,
     /// With so many flushed ones writes become slower.
     slow_at: i32,
 }
@@ -69,13 +71,18 @@ impl Buffers {
         let level_bytes = LEVEL_BYTES.max(self.bytes * FILES_BEFORE_MERGE as u64);
         db.set_options(&[
             ("max_bytes_for_level_base", &level_bytes.to_string()),
-            ("write_buffer_size", &self.bytes.to_string()),
+            ("write_buffer_size", &(self.bytes / self.tables).to_string()),
             ("level0_slowdown_writes_trigger", &self.slow_at.to_string()),
             ("level0_stop_writes_trigger", &self.stop_at().to_string()),
         ])
     }
 }
 
+/// A buffer consists of up to so many of RocksDB's tables in memory, which become one file. A write finds its
+/// place in a small table sooner, for the processor's cache has more of it; a range has to ask each.
+const MOST_TABLES: usize = 8;
+/// Buffers in memory with which writes wait for the disk.
+const MOST_BUFFERS: usize = 4;
 /// The part of a write buffer that says which keys are not in it.
 const BUFFER_FILTER_PART: f64 = 0.05;
 /// Flushed buffers that are merged together: each time, all that lies below them is
@@ -89,8 +96,7 @@ const BUFFER_SHARE: u64 = 32;
 /// The same of the v2 tree's history. Each buffer has keys on both sides of the events, so each merge writes all
 /// of them anew, though none has changed.
 const HISTORY_SHARE: u64 = 4;
-/// With such buffers a merge has as many new bytes as a full history has old ones. In larger ones a write takes
-/// longer to find its place.
+/// With such buffers a merge has as many new bytes as a full history has old ones.
 const HISTORY_BUFFER_BYTES: u64 = HISTORY_BYTES / FILES_BEFORE_MERGE as u64;
 /// The part of the quota that such a buffer may have: events that are gone take space until their merge.
 const HISTORY_QUOTA_SHARE: u64 = 64;
@@ -198,7 +204,13 @@ impl DatabaseOptions {
         let wanted = (stored.bytes / BUFFER_SHARE).max(for_history).min(most_bytes);
         // In steps, for RocksDB writes a file at each change.
         let bytes = (wanted / least_bytes).max(1) * least_bytes;
-        Buffers { bytes, slow_at: (waiting_bytes / bytes).max(fewest) as i32 }
+        Buffers { bytes, tables: self.tables() as u64, slow_at: (waiting_bytes / bytes).max(fewest) as i32 }
+    }
+
+    /// Of how many tables a buffer consists: more where buffers may grow larger. RocksDB cannot change
+    /// that while it is open.
+    fn tables(&self) -> usize {
+        (self.most_write_buffer_bytes / self.write_buffer_bytes.max(1)).clamp(1, MOST_TABLES)
     }
 
     /// As [`Self::build`] for files that hold no deletions, where nobody needs to count them.
@@ -208,8 +220,9 @@ impl DatabaseOptions {
         options.set_paranoid_checks(true);
         options.set_compression_type(DBCompressionType::None);
 
-        options.set_write_buffer_size(self.write_buffer_bytes);
-        options.set_max_write_buffer_number(4);
+        options.set_write_buffer_size(self.write_buffer_bytes / self.tables());
+        options.set_min_write_buffer_number_to_merge(self.tables() as i32);
+        options.set_max_write_buffer_number((MOST_BUFFERS * self.tables()) as i32);
         // A read of a key that is not there need not search the buffers.
         options.set_memtable_prefix_bloom_ratio(BUFFER_FILTER_PART);
         options.set_memtable_whole_key_filtering(true);
@@ -336,8 +349,14 @@ mod tests {
         for (name, memory, store, history, free, mib, slow_at) in cases {
             let stored = Stored { bytes: store << 20, history_bytes: history << 20 };
             let buffers = DatabaseOptions::of_memory(memory << 20).buffers(stored, free << 20);
-            assert_eq!(buffers, Buffers { bytes: mib << 20, slow_at }, "{name}");
+            assert_eq!((buffers.bytes, buffers.slow_at), (mib << 20, slow_at), "{name}");
         }
+    }
+
+    #[test]
+    fn buffers_that_cannot_grow_are_one_table() {
+        let tables = |mib: u64| DatabaseOptions::of_memory(mib << 20).tables();
+        assert_eq!([0, 512, 1024, 4096, 1 << 20].map(tables), [1, 1, 2, 8, 8]);
     }
 
     #[test]

@@ -35,7 +35,9 @@ fn crashed_copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for item in fs::read_dir(from).unwrap() {
         let path = item.unwrap().path();
-        fs::copy(&path, to.join(path.file_name().unwrap())).unwrap();
+        // RocksDB removes what it needs no more on a thread of its own.
+        let copied = fs::copy(&path, to.join(path.file_name().unwrap()));
+        assert!(copied.is_ok() || !path.exists(), "{}: {copied:?}", path.display());
     }
 }
 
@@ -73,6 +75,28 @@ fn a_crash_goes_back_to_the_flushed_position_with_all_that_belongs_to_it() {
     let found = opened(&dir.path().join("db"));
     assert_eq!((found.get(APPLIED), found.get(b"y")), (Some(b"8".to_vec()), Some(b"eight".to_vec())));
     assert!(found.size().total_bytes > 0);
+}
+
+#[test]
+fn a_flush_leaves_no_table_of_a_buffer_behind() {
+    let dir = tempdir().unwrap();
+    let [path, crashed] = ["db", "crashed"].map(|name| dir.path().join(name));
+    let [write_buffer_bytes, most_write_buffer_bytes] = [512 << 10, 4 << 20];
+    let options = DatabaseOptions { write_buffer_bytes, most_write_buffer_bytes, ..Default::default() };
+    let database = Database::open(&path, options).unwrap();
+    // Each write fills a table. With more than eight, RocksDB's own flush is on its way, too.
+    for tables in 1..=12 {
+        for table in 0..tables {
+            database.write(&writes(&[(APPLIED, Some(&[tables])), (&[table], Some(&vec![tables; 64 << 10]))]));
+        }
+        assert_eq!(database.flush(APPLIED), Some(vec![tables]));
+        let in_memory = database.open.db.property_int_value("rocksdb.num-immutable-mem-table").unwrap();
+        assert_eq!(in_memory, Some(0), "of {tables}");
+        if tables == 3 {
+            crashed_copy(&path, &crashed);
+            assert_eq!(all(&opened(&crashed).snapshot()), all(&database.snapshot()));
+        }
+    }
 }
 
 #[test]
@@ -311,7 +335,7 @@ fn a_store_that_has_grown_has_larger_buffers_and_opens_again() {
     let dir = tempdir().unwrap();
     let path = dir.path().join("db");
     let database = Database::open(&path, with_growing_buffers()).unwrap();
-    for (key, mib, want) in [(b"a", 1, false), (b"b", 5, true)] {
+    for (key, mib, want) in [(b"a", 1, false), (b"b", 9, true)] {
         database.write(&writes(&[(key, Some(&vec![7; mib << 20]))]));
         database.flush(APPLIED);
         assert_eq!(have_buffers_grown(&path), want, "after {mib} MiB");
@@ -326,7 +350,7 @@ fn buffers_grow_sooner_for_the_history_of_the_v2_tree() {
     let path = dir.path().join("db");
     let database = Database::open(&path, with_growing_buffers()).unwrap();
     let mut machine = Machine::load(&database.snapshot()).unwrap();
-    for (kib, want) in [(100, false), (400, true)] {
+    for (kib, want) in [(100, false), (900, true)] {
         let (key, value) = ("/1/a".into(), vec![b'v'; kib << 10].into());
         let set = V2Write { kind: Kind::Set as i32, path: key, value, ..V2Write::default() };
         let (mut writes, set) = (Writes::default(), command::Command { op: Some(Op::V2Write(set)) });
@@ -337,9 +361,9 @@ fn buffers_grow_sooner_for_the_history_of_the_v2_tree() {
     }
 }
 
-/// Buffers of 64 KiB, which may grow to 128.
+/// Buffers of 128 KiB in two tables, which may grow to 256.
 fn with_growing_buffers() -> DatabaseOptions {
-    let [write_buffer_bytes, most_write_buffer_bytes] = [64 << 10, 128 << 10];
+    let [write_buffer_bytes, most_write_buffer_bytes] = [128 << 10, 256 << 10];
     DatabaseOptions { write_buffer_bytes, most_write_buffer_bytes, ..DatabaseOptions::default() }
 }
 
