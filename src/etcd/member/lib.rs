@@ -2,6 +2,8 @@
 //! connections among members, and who watches what.
 
 pub mod answers;
+#[cfg(test)]
+mod crashed;
 pub mod database;
 pub mod listener;
 pub mod log;

@@ -14,6 +14,7 @@ use tempfile::tempdir;
 
 use super::names::MISSES;
 use super::{Database, DatabaseError, DatabaseOptions, describe, received_file, start_receiving, verify};
+use crate::crashed::crashed_copy;
 
 const APPLIED: &[u8] = b"M/raft/applied";
 
@@ -28,17 +29,6 @@ fn writes(puts: &[(&[u8], Option<&[u8]>)]) -> Writes {
 
 fn all(view: &dyn View) -> Vec<(Vec<u8>, Vec<u8>)> {
     view.scan(b"", b"\xFF\xFF").collect()
-}
-
-/// Copies what a crash would leave: the files as they are, while it is open.
-fn crashed_copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for item in fs::read_dir(from).unwrap() {
-        let path = item.unwrap().path();
-        // RocksDB removes what it needs no more on a thread of its own.
-        let copied = fs::copy(&path, to.join(path.file_name().unwrap()));
-        assert!(copied.is_ok() || !path.exists(), "{}: {copied:?}", path.display());
-    }
 }
 
 #[test]

@@ -6,9 +6,8 @@ mod stopping;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proa_etcd_api::EtcdError;
@@ -22,6 +21,7 @@ use prost::Message as _;
 use tempfile::TempDir;
 
 use super::*;
+use crate::crashed::crashed_copy;
 use crate::tls::PeerTls;
 
 /// Generous: the machine that tests may be busy with other things.
@@ -71,10 +71,7 @@ impl Cluster {
     /// while the member runs, what was not flushed missing.
     fn crash(&mut self, at: usize) {
         let image = self.folders[at].path().join("image");
-        let deadline = Instant::now() + PATIENCE;
-        while !copy_of_one_moment(&self.configs[at].data_dir, &image) {
-            assert!(Instant::now() < deadline, "the files never stood still");
-        }
+        crashed_copy(&self.configs[at].data_dir, &image);
         self.stop(at);
         std::fs::remove_dir_all(&self.configs[at].data_dir).unwrap();
         std::fs::rename(image, &self.configs[at].data_dir).unwrap();
@@ -98,35 +95,6 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.nodes.iter_mut().filter_map(Option::take).for_each(Node::stop);
     }
-}
-
-/// Copies the folder of a member that runs; false when files came, grew or went
-/// meanwhile, for then the copy is of no one moment.
-fn copy_of_one_moment(from: &Path, to: &Path) -> bool {
-    let _ = std::fs::remove_dir_all(to);
-    let before = files(from);
-    let copied = before.iter().flatten().try_for_each(|(path, _)| {
-        let target = to.join(path.strip_prefix(from).unwrap());
-        std::fs::create_dir_all(target.parent().unwrap())?;
-        std::fs::copy(path, target).map(drop)
-    });
-    before.is_some() && copied.is_ok() && before == files(from)
-}
-
-/// All files below a folder, with their lengths and times of change; none when one
-/// went while they were listed.
-fn files(folder: &Path) -> Option<BTreeMap<PathBuf, (u64, SystemTime)>> {
-    let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).ok()? {
-        let path = entry.ok()?.path();
-        let metadata = path.metadata().ok()?;
-        if metadata.is_dir() {
-            found.extend(files(&path)?);
-        } else {
-            found.insert(path, (metadata.len(), metadata.modified().ok()?));
-        }
-    }
-    Some(found)
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
