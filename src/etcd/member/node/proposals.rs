@@ -109,7 +109,7 @@ impl Core {
             if batch.is_empty() {
                 continue;
             }
-            if !self.append(batch.into(), term) {
+            if !self.append(batch, term) {
                 return;
             }
             // Let the write begin before more is gathered.
@@ -118,9 +118,9 @@ impl Core {
     }
 
     /// Makes entries of a batch; `false` if raft does not take all of them.
-    fn append(&mut self, mut batch: VecDeque<Pending>, term: u64) -> bool {
+    fn append(&mut self, mut batch: Vec<Pending>, term: u64) -> bool {
         for length in parts(batch.len(), self.replica.leads_alone()) {
-            if self.replica.propose(Vec::new(), encode_batch(&batch.make_contiguous()[..length])).is_err() {
+            if self.replica.propose(Vec::new(), encode_batch(&batch[..length])).is_err() {
                 // Full, or handing over: they wait where they were.
                 for pending in batch.into_iter().rev() {
                     self.state.pending_bytes += pending.body.len();

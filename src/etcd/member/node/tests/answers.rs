@@ -1,7 +1,8 @@
 //! When the clients of one batch are answered.
 
 use std::sync::mpsc::channel;
-use std::task::{Context, Waker};
+
+use futures_util::FutureExt as _;
 
 use super::*;
 
@@ -21,7 +22,7 @@ async fn the_first_of_many_writers_is_answered_while_the_last_is_applied() {
     }));
     let propose = |key| {
         let mut answer = Box::pin(node.propose(put(key, "v")));
-        let _ = answer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let _ = answer.as_mut().now_or_never();
         answer
     };
     // What is proposed while the raft thread waits is one batch.
@@ -36,11 +37,8 @@ async fn the_first_of_many_writers_is_answered_while_the_last_is_applied() {
     let mut answers: Vec<_> = ["key"; 63].into_iter().chain(["wait"]).map(propose).collect();
     go.send(()).unwrap();
     told.recv_timeout(PATIENCE).unwrap();
-    let mut is_answered = Vec::new();
-    for answer in &mut answers {
-        let polled = answer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        is_answered.push(matches!(polled, std::task::Poll::Ready(Ok(Reply::Put(_)))));
-    }
+    let is_answered: Vec<_> =
+        answers.iter_mut().map(|answer| matches!(answer.now_or_never(), Some(Ok(Reply::Put(_))))).collect();
     assert_eq!(is_answered, [[true; 48].as_slice(), &[false; 16]].concat());
     go.send(()).unwrap();
     for answer in answers.split_off(48) {
