@@ -142,7 +142,7 @@ async fn measure(options: &Options) {
     let mut lines = Vec::new();
     for store in Store::ALL {
         let products = &options.products[..store.products(names.len())];
-        let (count, length) = (options.rounds, options.seconds.map_or(store.round(), Duration::from_secs));
+        let (count, length) = (options.rounds, options.seconds.map(Duration::from_secs));
         let cells = options.cells(store, products.len());
         let found = Rounds { store, cells, products, count, length }.measure().await;
         found.iter().for_each(|line| println!("{}", line.row(names.len())));

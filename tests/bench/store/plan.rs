@@ -1,5 +1,6 @@
 //! What is measured, in which stores, and what ours is to reach.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::load::Work;
@@ -37,8 +38,26 @@ impl Store {
 
     /// How long a load lasts in a round. A large store merges files or collects garbage seldom and for
     /// long: a short round would lie between two such times, and its figure would lack their cost.
-    pub fn round(self) -> Duration {
-        Duration::from_secs(if self == Self::V2 { 20 } else { 6 })
+    pub fn round(self, keys: u64) -> Duration {
+        Duration::from_secs(match self {
+            Self::V2 if self.has_long_cycle(keys) => 45,
+            Self::V2 => 20,
+            Self::Single | Self::Cluster => 6,
+        })
+    }
+
+    /// Whether a load leaves work for later that is longer than a turn. Among 5 000 000 v2 keys etcd collects
+    /// garbage for 15 s of each 40 under load, and every two minutes without. Short turns would lack that
+    /// work, and those of the other stores would have it. So such a store does a round in one turn, and is
+    /// stopped in between.
+    pub fn has_long_cycle(self, keys: u64) -> bool {
+        self == Self::V2 && keys > MILLION
+    }
+
+    /// In which of a job's turns it takes part. A single one lies amid those of the others.
+    pub fn turns(self, job: Job, keys: u64) -> Range<u32> {
+        let middle = (job.turns() - 1) / 2;
+        if self.has_long_cycle(keys) { middle..middle + 1 } else { 0..job.turns() }
     }
 
     /// Whether filling takes so long that all rounds use the same members.
@@ -153,3 +172,15 @@ const SINGLE_PUTS: &[(Unit, Option<f64>)] = &[(Unit::Rate, Some(1.2)), (Unit::Pr
 const MANY_PUTS: &[(Unit, Option<f64>)] = &[PUTS[0], PUTS[1], (Unit::P99, Some(0.8))];
 const RATE: &[(Unit, Option<f64>)] = &[(Unit::Rate, Some(1.4)), (Unit::Processor, None)];
 const V2: &[(Unit, Option<f64>)] = &[(Unit::Rate, Some(1.5)), (Unit::Processor, None)];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_v2_tree_does_its_round_in_one_turn() {
+        let (set, put) = (Job::Load(64, Work::SetV2), Job::Load(1, Work::Put));
+        assert_eq!(SIZES.map(|keys| Store::V2.turns(set, keys)), [0..4, 0..4, 1..2]);
+        assert_eq!(SIZES.map(|keys| Store::Single.turns(put, keys)), [0..8, 0..8, 0..8]);
+    }
+}

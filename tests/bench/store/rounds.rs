@@ -25,8 +25,8 @@ pub struct Rounds<'a> {
     pub products: &'a [Product],
     /// How many rounds there are.
     pub count: usize,
-    /// How long a load lasts in a round.
-    pub length: Duration,
+    /// How long a load lasts in a round; none for what the plan says.
+    pub length: Option<Duration>,
 }
 
 /// The members of one product with their keys.
@@ -84,6 +84,9 @@ impl Rounds<'_> {
         }
         rest(&all).await;
         all.iter().for_each(|filled| filled.servers.sync_files());
+        if self.store.has_long_cycle(keys) {
+            all.iter().for_each(|filled| filled.servers.stop());
+        }
         all
     }
 
@@ -98,16 +101,19 @@ impl Rounds<'_> {
             if row.job.reads_values() {
                 found.iter().for_each(|(at, _)| all[*at].servers.read_files());
             }
-            for _ in 0..row.job.turns() {
+            for turn in 0..row.job.turns() {
                 for (at, found) in &mut found {
-                    found.extend(self.turn(row.job, all, *at).await);
+                    if self.store.turns(row.job, all[*at].keys).contains(&turn) {
+                        found.extend(self.turn(row.job, all, *at).await);
+                    }
                 }
             }
             for (at, found) in found {
                 for line in lines.iter_mut().filter(|line| is_of(line, &all[at])) {
                     let sum: f64 =
                         found.iter().filter(|(unit, _)| *unit == line.unit).map(|(_, value)| value).sum();
-                    line.values[all[at].product].push(sum / f64::from(row.job.turns()));
+                    let turns = self.store.turns(row.job, line.keys).len();
+                    line.values[all[at].product].push(sum / turns as f64);
                 }
             }
         }
@@ -115,8 +121,22 @@ impl Rounds<'_> {
 
     /// What one store does, while the others have nothing to do.
     async fn turn(&self, job: Job, all: &mut [Filled], at: usize) -> Vec<(Unit, f64)> {
+        if !self.store.has_long_cycle(all[at].keys) {
+            return self.work(job, all, at).await;
+        }
+        all[at].servers.go_on();
+        // What fell due while it stood is no cost of this load.
+        all[at].servers.rest().await;
+        let found = self.work(job, all, at).await;
+        all[at].servers.stop();
+        found
+    }
+
+    /// The turn of a store that runs.
+    async fn work(&self, job: Job, all: &mut [Filled], at: usize) -> Vec<(Unit, f64)> {
         let Filled { servers, resident_mib, keys, .. } = &mut all[at];
-        let length = self.length / job.turns();
+        let turns = self.store.turns(job, *keys).len() as u32;
+        let length = self.length.unwrap_or(self.store.round(*keys)) / turns;
         let before_s = servers.usage().cpu_s;
         let (mut found, load) = match job {
             Job::Memory => return vec![(Unit::Memory, *resident_mib)],

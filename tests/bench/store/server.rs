@@ -142,6 +142,24 @@ impl Servers {
         self.processes[number] = spawn(&self.folder, number, &self.lines[number]);
     }
 
+    /// Stops the members: they take no processor time until they [`Self::go_on`].
+    pub fn stop(&self) {
+        self.signal(libc::SIGSTOP);
+    }
+
+    /// Lets stopped members run again.
+    pub fn go_on(&self) {
+        self.signal(libc::SIGCONT);
+    }
+
+    fn signal(&self, signal: libc::c_int) {
+        for process in &self.processes {
+            // SAFETY: the call takes numbers only; a child keeps its id until it is waited for.
+            let failed = unsafe { libc::kill(process.id().cast_signed(), signal) } != 0;
+            assert!(!failed, "a signal to a member: {}", std::io::Error::last_os_error());
+        }
+    }
+
     /// Waits until each member takes a write.
     pub async fn wait(&self) {
         for url in &self.urls {
