@@ -18,10 +18,12 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const PREFIX_BYTES: usize = 5;
 /// More than an answer of the v2 API has.
 const MOST_HEADERS: usize = 32;
-/// How often a request is made that fills a store, and the pause in between. A member of etcd that has
-/// fallen behind refuses its clients until those of the others are done, which takes minutes.
-const TRIES: usize = 900;
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+/// How often a request is made, and the pause in between. A member of etcd that has fallen behind
+/// refuses its clients until those of the others are done, which takes minutes.
+const TRIES: usize = 9_000;
+const TRY_AGAIN: Duration = Duration::from_millis(100);
+/// What a member says that has more to do than it can.
+const BUSY: [&str; 2] = ["etcdserver: too many requests", "etcdserver: request timed out"];
 
 async fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).await.expect("a member that listens");
@@ -48,22 +50,28 @@ impl Grpc {
         Self { sender, method }
     }
 
-    /// Calls the method and takes the whole answer.
+    /// Calls the method and takes the whole answer. A busy member is asked again, and that time is the call's.
     ///
     /// # Panics
-    /// If the answer is no success.
+    /// If it is refused for another reason.
     pub async fn call(&self, message: &impl Message) {
-        self.try_call(message).await.unwrap_or_else(|refusal| panic!("{}: {refusal:?}", self.method));
+        self.call_while(message, is_busy).await;
     }
 
-    /// The same for what is not measured: etcd lets requests time out while millions of keys come.
+    /// The same for what is not measured, whatever the reason: leaders change while millions of keys come.
     pub async fn insist(&self, message: &impl Message) {
-        for _ in 1..TRIES {
+        self.call_while(message, |_| true).await;
+    }
+
+    async fn call_while(&self, message: &impl Message, may_pass: fn(&HeaderMap) -> bool) {
+        for tried in 1.. {
             let Err(refusal) = self.try_call(message).await else { return };
-            eprintln!("bench: trying again: {}: {refusal:?}", self.method);
+            assert!(tried < TRIES && may_pass(&refusal), "{}: {refusal:?}", self.method);
+            if tried == 1 {
+                eprintln!("bench: trying again: {}: {refusal:?}", self.method);
+            }
             tokio::time::sleep(TRY_AGAIN).await;
         }
-        self.call(message).await;
     }
 
     async fn try_call(&self, message: &impl Message) -> Result<(), HeaderMap> {
@@ -90,6 +98,10 @@ impl Grpc {
     }
 }
 
+fn is_busy(refusal: &HeaderMap) -> bool {
+    refusal.get("grpc-message").is_some_and(|said| BUSY.iter().any(|busy| said == busy))
+}
+
 /// A connection for the v2 API.
 pub struct V2 {
     stream: TcpStream,
@@ -112,11 +124,13 @@ impl V2 {
 
     /// Sets a key as [`Grpc::insist`] does.
     pub async fn insist(&mut self, key: &str, value: &str) {
-        for _ in 1..TRIES {
+        for tried in 1..TRIES {
             if self.succeeds(key, Some(value)).await {
                 return;
             }
-            eprintln!("bench: trying again: {}", self.answer.escape_ascii());
+            if tried == 1 {
+                eprintln!("bench: trying again: {}", self.answer.escape_ascii());
+            }
             tokio::time::sleep(TRY_AGAIN).await;
         }
         self.ask(key, Some(value)).await;
@@ -152,4 +166,24 @@ fn is_whole(answer: &[u8]) -> bool {
     let length = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
     let length = length.and_then(|length| std::str::from_utf8(length.value).ok()?.parse::<usize>().ok());
     answer.len() >= body + length.expect("a length")
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    /// Source: what etcd says under a load that lasts, and when its quota is used up.
+    #[test]
+    fn only_a_busy_member_is_asked_again() {
+        let is_asked_again = |said| {
+            let mut refusal = HeaderMap::new();
+            refusal.insert("grpc-message", HeaderValue::from_static(said));
+            is_busy(&refusal)
+        };
+        assert!(is_asked_again("etcdserver: too many requests"));
+        assert!(!is_asked_again("etcdserver: mvcc: database space exceeded"));
+        assert!(!is_busy(&HeaderMap::new()));
+    }
 }

@@ -106,7 +106,7 @@ fn connect(urls: &[String], clients: usize) -> Vec<Client> {
 /// Runs `work` on `keys` different keys with `clients` clients spread over the members at `urls`.
 ///
 /// # Panics
-/// If a request fails: what fails fast would look fast.
+/// If a request fails, unless its member is only busy: what fails fast would look fast.
 pub async fn run(urls: &[String], clients: usize, work: Work, keys: u64, until: Until) -> Measured {
     let mut lines = Vec::new();
     match work.method() {
