@@ -37,7 +37,6 @@ mod view;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -49,12 +48,11 @@ use rocksdb::{DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, propertie
 use crate::lock;
 use crate::log::disk::{Disk as _, Files};
 use crate::metrics::METRICS;
-use copies::Copies;
 pub use error::DatabaseError;
 pub use filling::fill;
 use newest::Newest;
 pub use options::DatabaseOptions;
-use options::Stored;
+use options::{Buffers, Stored};
 pub use replace::{CopiedFile, Staged, describe, received_file, start_receiving, verify};
 pub use storage::{Flushed, Storage, StoredView};
 pub use view::DatabaseView;
@@ -75,8 +73,8 @@ struct Open {
     path: PathBuf,
     options: DatabaseOptions,
     newest: Newest,
-    /// The size of a write buffer at present.
-    buffer_bytes: AtomicU64,
+    /// As they were last reckoned.
+    buffers: Mutex<Buffers>,
     /// Held while writing, and while a view is taken: so a view has a write in the
     /// database and in what is known of it, or in neither.
     writing: Mutex<()>,
@@ -105,8 +103,7 @@ impl Database {
             message: error.into_string(),
         })?;
         threads::stand_back();
-        let copies = options.copies(path, free_bytes);
-        let database = Self { open: Arc::new(Open::new(db, path, options, copies)) };
+        let database = Self { open: Arc::new(Open::new(db, path, options, free_bytes)) };
         if database.open.stored_from(entries::VERSIONS[0]).next().is_none() {
             database.open.newest.names.begin_empty();
         }
@@ -126,8 +123,7 @@ impl Database {
         let db = DB::open_for_read_only(&every_file_at_once, path, false).map_err(|error| {
             DatabaseError::Open { path: path.to_path_buf(), message: error.into_string() }
         })?;
-        let copies = options.copies(path, 0);
-        Ok(DatabaseView::new(Arc::new(Open::new(db, path, options, copies))))
+        Ok(DatabaseView::new(Arc::new(Open::new(db, path, options, 0))))
     }
 
     /// Writes all of `writes` or nothing. Readers see it at once; it is durable
@@ -267,16 +263,16 @@ impl std::fmt::Debug for Database {
 }
 
 impl Open {
-    fn new(db: DB, path: &Path, options: DatabaseOptions, copies: Copies) -> Self {
-        let newest = Newest::new(&options, copies);
-        let buffer_bytes = AtomicU64::new(options.write_buffer_bytes as u64);
-        Self { db, path: path.to_path_buf(), options, newest, buffer_bytes, writing: Mutex::default() }
+    fn new(db: DB, path: &Path, options: DatabaseOptions, free_bytes: u64) -> Self {
+        let newest = Newest::new(&options, options.copies(path, free_bytes));
+        let buffers = Mutex::new(options.buffers(Stored::default(), free_bytes));
+        Self { db, path: path.to_path_buf(), options, newest, buffers, writing: Mutex::default() }
     }
 
-    /// Has the buffers follow the size of the store.
+    /// Has the buffers follow the size of the store and the room on its disk.
     fn fit_buffers(&self, stored: Stored) {
         let buffers = self.options.buffers(stored, free_bytes(&self.path));
-        let is_new = self.buffer_bytes.swap(buffers.bytes, Ordering::Relaxed) != buffers.bytes;
+        let is_new = buffers.differs_from(std::mem::replace(&mut *lock(&self.buffers), buffers));
         if is_new && let Err(error) = buffers.set(&self.db) {
             tracing::warn!("cannot change the buffers of the database {}: {error}", self.path.display());
         }

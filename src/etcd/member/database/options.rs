@@ -54,9 +54,11 @@ pub(super) struct Stored {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Buffers {
     /// The size of each.
-    pub bytes: u64,
+    bytes: u64,
     /// Of how many tables each consists.
     tables: u64,
+    /// So many flushed ones are merged together.
+    merge_at: i32,
     /// With so many flushed ones writes become slower.
     slow_at: i32,
 }
@@ -66,12 +68,18 @@ impl Buffers {
         2 * self.slow_at
     }
 
+    /// Whether the change is worth telling: RocksDB writes a file for each.
+    pub fn differs_from(self, before: Self) -> bool {
+        (self.bytes, self.merge_at) != (before.bytes, before.merge_at)
+    }
+
     /// Tells a database that is open.
     pub fn set(self, db: &DB) -> Result<(), rocksdb::Error> {
-        let level_bytes = LEVEL_BYTES.max(self.bytes * FILES_BEFORE_MERGE as u64);
+        let level_bytes = LEVEL_BYTES.max(self.bytes * self.merge_at as u64);
         db.set_options(&[
             ("max_bytes_for_level_base", &level_bytes.to_string()),
             ("write_buffer_size", &(self.bytes / self.tables).to_string()),
+            ("level0_file_num_compaction_trigger", &self.merge_at.to_string()),
             ("level0_slowdown_writes_trigger", &self.slow_at.to_string()),
             ("level0_stop_writes_trigger", &self.stop_at().to_string()),
         ])
@@ -86,8 +94,12 @@ const MOST_BUFFERS: usize = 4;
 /// The part of a write buffer that says which keys are not in it.
 const BUFFER_FILTER_PART: f64 = 0.05;
 /// Flushed buffers that are merged together: each time, all that lies below them is
-/// written anew. A read asks the filter of each of them.
-const FILES_BEFORE_MERGE: i32 = 8;
+/// written anew. A read asks the filter of each of them, and a range asks each.
+const FILES_BEFORE_MERGE: RangeInclusive<u64> = 8..=16;
+/// The part of the quota that more than the fewest of them may take: what they replace takes space until then.
+const MERGE_QUOTA_SHARE: u64 = 8;
+/// Buffers that can be flushed during a merge before writes become slower.
+const FILES_DURING_MERGE: u64 = 12;
 /// RocksDB's own size of the first level. Flushed buffers that have as much are merged, however few they are.
 const LEVEL_BYTES: u64 = 256 << 20;
 /// The part of a store that a buffer grows to. A merge writes old data anew for each new byte, and the more,
@@ -97,7 +109,7 @@ const BUFFER_SHARE: u64 = 32;
 /// of them anew, though none has changed.
 const HISTORY_SHARE: u64 = 4;
 /// With such buffers a merge has as many new bytes as a full history has old ones.
-const HISTORY_BUFFER_BYTES: u64 = HISTORY_BYTES / FILES_BEFORE_MERGE as u64;
+const HISTORY_BUFFER_BYTES: u64 = HISTORY_BYTES / *FILES_BEFORE_MERGE.start();
 /// The part of the quota that such a buffer may have: events that are gone take space until their merge.
 const HISTORY_QUOTA_SHARE: u64 = 64;
 /// With so many flushed buffers writes become slower, and with twice as many they wait. If clients take all
@@ -178,6 +190,7 @@ impl DatabaseOptions {
     pub(super) fn build(&self, free_bytes: u64) -> Options {
         let mut options = self.build_for_new_files();
         let buffers = self.buffers(Stored::default(), free_bytes);
+        options.set_level_zero_file_num_compaction_trigger(buffers.merge_at);
         options.set_level_zero_slowdown_writes_trigger(buffers.slow_at);
         options.set_level_zero_stop_writes_trigger(buffers.stop_at());
         // Deleted data is at the bottom and its deletions are above: files that
@@ -204,7 +217,10 @@ impl DatabaseOptions {
         let wanted = (stored.bytes / BUFFER_SHARE).max(for_history).min(most_bytes);
         // In steps, for RocksDB writes a file at each change.
         let bytes = (wanted / least_bytes).max(1) * least_bytes;
-        Buffers { bytes, tables: self.tables() as u64, slow_at: (waiting_bytes / bytes).max(fewest) as i32 }
+        let slow_at = (waiting_bytes / bytes).max(fewest);
+        let room = (self.quota_bytes / MERGE_QUOTA_SHARE / bytes).min(slow_at - FILES_DURING_MERGE);
+        let merge_at = room.clamp(*FILES_BEFORE_MERGE.start(), *FILES_BEFORE_MERGE.end());
+        Buffers { bytes, tables: self.tables() as u64, merge_at: merge_at as i32, slow_at: slow_at as i32 }
     }
 
     /// Of how many tables a buffer consists: more where buffers may grow larger. RocksDB cannot change
@@ -226,7 +242,6 @@ impl DatabaseOptions {
         // A read of a key that is not there need not search the buffers.
         options.set_memtable_prefix_bloom_ratio(BUFFER_FILTER_PART);
         options.set_memtable_whole_key_filtering(true);
-        options.set_level_zero_file_num_compaction_trigger(FILES_BEFORE_MERGE);
         options.set_compaction_readahead_size(MERGE_READ_BYTES);
         options.set_target_file_size_base(16 << 20);
         options.set_level_compaction_dynamic_level_bytes(true);
@@ -350,6 +365,26 @@ mod tests {
             let stored = Stored { bytes: store << 20, history_bytes: history << 20 };
             let buffers = DatabaseOptions::of_memory(memory << 20).buffers(stored, free << 20);
             assert_eq!((buffers.bytes, buffers.slow_at), (mib << 20, slow_at), "{name}");
+        }
+    }
+
+    #[test]
+    fn more_files_are_merged_together_if_quota_and_disk_have_room() {
+        // In MiB: quota, store, its v2 history, free space.
+        #[rustfmt::skip]
+        let cases = [
+            ("a small store",  2048, 100,  0,   99_000, 16),
+            ("a small quota",  512,  100,  0,   99_000, 8),
+            ("a small disk",   2048, 100,  0,   2000,   8),
+            ("a larger disk",  2048, 100,  0,   3072,   12),
+            ("a full history", 2048, 260,  256, 99_000, 8),
+            ("near its quota", 2048, 2000, 0,   99_000, 8),
+            ("far from it",    8192, 2000, 0,   99_000, 16),
+        ];
+        for (name, quota, store, history, free, want) in cases {
+            let options = DatabaseOptions { quota_bytes: quota << 20, ..DatabaseOptions::of_memory(8 << 30) };
+            let stored = Stored { bytes: store << 20, history_bytes: history << 20 };
+            assert_eq!(options.buffers(stored, free << 20).merge_at, want, "{name}");
         }
     }
 

@@ -351,16 +351,33 @@ fn buffers_grow_sooner_for_the_history_of_the_v2_tree() {
     }
 }
 
+#[test]
+fn fewer_files_wait_for_their_merge_as_a_store_nears_its_quota() {
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("db");
+    let options = DatabaseOptions { quota_bytes: 16 << 20, ..with_growing_buffers() };
+    let database = Database::open(&path, options).unwrap();
+    let told = || [16, 8].map(|files| goes_by(&path, &format!("level0_file_num_compaction_trigger={files}")));
+    assert_eq!(told(), [true, false]);
+    database.write(&writes(&[(b"large", Some(&vec![7; 12 << 20]))]));
+    database.flush(APPLIED);
+    assert!(told()[1]);
+}
+
 /// Buffers of 128 KiB in two tables, which may grow to 256.
 fn with_growing_buffers() -> DatabaseOptions {
     let [write_buffer_bytes, most_write_buffer_bytes] = [128 << 10, 256 << 10];
     DatabaseOptions { write_buffer_bytes, most_write_buffer_bytes, ..DatabaseOptions::default() }
 }
 
-/// RocksDB writes down what it goes by.
 fn have_buffers_grown(path: &Path) -> bool {
+    goes_by(path, "write_buffer_size=131072")
+}
+
+/// RocksDB writes down what it goes by.
+fn goes_by(path: &Path, setting: &str) -> bool {
     let mut texts = fs::read_dir(path).unwrap().filter_map(|file| fs::read_to_string(file.ok()?.path()).ok());
-    texts.any(|text| text.contains(" write_buffer_size=131072\n"))
+    texts.any(|text| text.contains(&format!(" {setting}\n")))
 }
 
 #[test]
