@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::{HeaderMap, Request, Uri};
+use proa_etcd_client::api::EtcdError;
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -23,7 +24,7 @@ const MOST_HEADERS: usize = 32;
 const TRIES: usize = 9_000;
 const TRY_AGAIN: Duration = Duration::from_millis(100);
 /// What a member says that has more to do than it can.
-const BUSY: [&str; 2] = ["etcdserver: too many requests", "etcdserver: request timed out"];
+const BUSY: [EtcdError; 2] = [EtcdError::TooManyRequests, EtcdError::Timeout];
 
 async fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).await.expect("a member that listens");
@@ -99,7 +100,7 @@ impl Grpc {
 }
 
 fn is_busy(refusal: &HeaderMap) -> bool {
-    refusal.get("grpc-message").is_some_and(|said| BUSY.iter().any(|busy| said == busy))
+    refusal.get("grpc-message").is_some_and(|said| BUSY.iter().any(|busy| said == busy.text()))
 }
 
 /// A connection for the v2 API.
@@ -183,6 +184,7 @@ mod tests {
             is_busy(&refusal)
         };
         assert!(is_asked_again("etcdserver: too many requests"));
+        assert!(is_asked_again("etcdserver: request timed out"));
         assert!(!is_asked_again("etcdserver: mvcc: database space exceeded"));
         assert!(!is_busy(&HeaderMap::new()));
     }
