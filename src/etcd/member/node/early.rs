@@ -13,13 +13,15 @@ const TURN_TICKS: u64 = 3;
 /// A leader that was heard within so many ticks runs, whoever refuses connections there.
 const SILENT_TICKS: u64 = 1;
 
-/// Since when nobody leads for certain.
+/// What is known of leaders that are gone.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Early {
-    /// The tick; 0 is the start.
+    /// The tick since which nobody leads for certain; 0 is the start.
     since: u64,
     /// The leader that is gone; 0 at the start.
     without: u64,
+    /// The last leader whose machine refused a connection, and in which tick.
+    refusal: Option<(u64, u64)>,
 }
 
 impl Core {
@@ -32,7 +34,8 @@ impl Core {
 
     /// In each tick.
     pub(super) fn elect_early(&mut self) {
-        let Early { since, without } = self.state.early;
+        self.give_up_leader();
+        let Early { since, without, .. } = self.state.early;
         let passed = self.state.ticks - since;
         if passed > self.replica.election_ticks() as u64 {
             return;
@@ -48,10 +51,21 @@ impl Core {
     /// Nothing listens any more where a member was.
     pub(super) fn on_gone(&mut self, member: u64) {
         self.replica.unreachable(member);
-        if self.replica.standing().leader_id == member && self.silent_ticks(member) > SILENT_TICKS {
+        if self.replica.standing().leader_id == member {
+            self.state.early.refusal = Some((member, self.state.ticks));
+            if self.silent_ticks(member) > SILENT_TICKS {
+                self.elect_early();
+            }
+        }
+    }
+
+    /// Stops following a leader that refused a connection, was not heard since, and is silent for long enough.
+    fn give_up_leader(&mut self) {
+        let Some((member, tick)) = self.state.early.refusal else { return };
+        let (now, silent) = (self.state.ticks, self.silent_ticks(member));
+        if self.replica.standing().leader_id == member && silent > SILENT_TICKS && silent >= now - tick {
             self.replica.lose_leader();
-            self.state.early = Early { since: self.state.ticks, without: member };
-            self.elect_early();
+            self.state.early = Early { since: now, without: member, refusal: None };
         }
     }
 }

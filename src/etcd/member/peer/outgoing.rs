@@ -19,7 +19,8 @@ use crate::metrics::METRICS;
 
 /// Longest wait for a connection and for its handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two dials; a peer that restarts is found again within it.
+/// Least time between two dials; a peer that restarts is found again within it. A connection that
+/// has lasted is dialed again at once: a refusal tells that a leader is gone.
 const REDIAL: Duration = Duration::from_millis(100);
 /// Longest time one chunk may take: a peer whose machine vanished would
 /// otherwise hold the connection for minutes.
@@ -40,6 +41,7 @@ pub(super) async fn run(
     let mut last_trouble = String::new();
     loop {
         let now = urls.borrow_and_update().clone();
+        let next_dial = tokio::time::sleep(REDIAL);
         let connected = match connect(&shared, to, &now).await {
             Ok(stream) => {
                 last_trouble.clear();
@@ -65,7 +67,7 @@ pub(super) async fn run(
                 last_trouble = trouble;
             }
         }
-        tokio::time::sleep(REDIAL).await;
+        next_dial.await;
     }
 }
 

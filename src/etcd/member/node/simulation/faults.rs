@@ -39,10 +39,7 @@ impl World {
             }
             Fault::Isolate { machine, us } => {
                 let machine = self.aim(machine);
-                for other in 0..self.machines.len() {
-                    self.cut(machine, other, us);
-                    self.cut(other, machine, us);
-                }
+                self.isolate(machine, us);
             }
             Fault::Reset { from, to } => self.reset(from, to),
             Fault::Delay { from, to, delay_us, us } => {
@@ -66,6 +63,14 @@ impl World {
             Fault::Compact => return self.compact(),
         }
         Ok(())
+    }
+
+    /// Cuts all links of a machine for so long.
+    pub(super) fn isolate(&mut self, machine: usize, us: u64) {
+        for other in 0..self.machines.len() {
+            self.cut(machine, other, us);
+            self.cut(other, machine, us);
+        }
     }
 
     /// Whom a fault hits: more often than by chance, who leads.

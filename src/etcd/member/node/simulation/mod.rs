@@ -23,6 +23,7 @@ mod admin;
 mod clients;
 mod database;
 mod disk;
+mod elections;
 mod faults;
 mod history;
 mod network;
