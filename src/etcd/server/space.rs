@@ -22,9 +22,8 @@ const FREE_BYTES: u64 = 96 << 20;
 /// The database's files may take this many times the quota while deleted data
 /// waits to be given back: merging rewrites at most all of it once.
 const MOST_TIMES_QUOTA: u64 = 2;
-/// And this much beside, however small the quota: four files of 8 MiB gather
-/// before they are merged, as much is in memory on its way to files, and as much
-/// again is written while the merged files are still there.
+/// And this much beside, however small the quota: eight files of 8 MiB gather
+/// before they are merged, and half as much is in memory on its way to files.
 const MERGING_BYTES: u64 = 96 << 20;
 /// Of the quota and of [`FREE_BYTES`], what must be regained before writes are
 /// taken again, so that the alarm does not flutter.
