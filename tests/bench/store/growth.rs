@@ -5,7 +5,8 @@ use crate::table::{Line, Unit, short};
 
 /// A table of all that was measured among several numbers of keys; empty if nothing was. The cost of
 /// a rate is the time for each request. It grows by an amount and by a factor, and both are shown:
-/// the same amount is a larger factor for whoever is faster. Each round is compared with itself.
+/// the same amount is a larger factor for whoever is faster. Each round is compared with itself. The
+/// factor of the means follows: a merge that happens in few rounds is in no median.
 pub fn table(products: &[&str], lines: &[Line]) -> String {
     let row = |first: &Line| {
         let same = || lines.iter().filter(|line| (line.work, line.unit) == (first.work, first.unit));
@@ -30,7 +31,9 @@ fn row(few: &Line, many: &Line, products: usize) -> String {
         let factors = || rounds().map(|(from, to)| to / from);
         let [least, most] = [f64::min, f64::max].map(|pick| factors().reduce(pick).unwrap_or_default());
         let sign = if amount < 0.0 { '-' } else { '+' };
-        format!("{sign}{}, {:.2}x ({least:.2} to {most:.2})", short(amount.abs()), median(factors()))
+        let of_means = rounds().map(|(_, to)| to).sum::<f64>() / rounds().map(|(from, _)| from).sum::<f64>();
+        let (amount, factor) = (short(amount.abs()), median(factors()));
+        format!("{sign}{amount}, {factor:.2}x ({least:.2} to {most:.2}), means {of_means:.2}x")
     };
     let mut cells: Vec<String> = few.values.iter().zip(&many.values).map(cell).collect();
     cells.resize(products, "-".to_owned());
@@ -60,8 +63,8 @@ mod tests {
             line(99, Unit::Memory, 15.0, 400.0),
         ];
         let want = [
-            "| put | 10 to 99 | us each | +20, 2.00x (2.00 to 2.00) | +25, 1.25x (1.25 to 1.25) | - |",
-            "| put | 10 to 99 | MiB | -5.00, 0.75x (0.75 to 0.75) | +360, 10.00x (10.00 to 10.00) | - |",
+            "| put | 10 to 99 | us each | +20, 2.00x (2.00 to 2.00), means 2.00x | +25, 1.25x (1.25 to 1.25), means 1.25x | - |",
+            "| put | 10 to 99 | MiB | -5.00, 0.75x (0.75 to 0.75), means 0.75x | +360, 10.00x (10.00 to 10.00), means 10.00x | - |",
         ];
         assert_eq!(table(&["a", "b", "c"], &lines).lines().skip(3).collect::<Vec<_>>(), want);
         assert_eq!(table(&["a", "b"], &lines[..3]), "");
@@ -72,6 +75,6 @@ mod tests {
         let line =
             |keys, values| Line { work: "put", keys, unit: Unit::Until, wanted: None, values: vec![values] };
         let found = row(&line(10, vec![10.0, 20.0, 40.0]), &line(99, vec![11.0, 40.0, 48.0]), 1);
-        assert_eq!(found, "| put | 10 to 99 | ms | +8.00, 1.20x (1.10 to 2.00) |\n");
+        assert_eq!(found, "| put | 10 to 99 | ms | +8.00, 1.20x (1.10 to 2.00), means 1.41x |\n");
     }
 }

@@ -41,8 +41,8 @@ impl Store {
     pub fn round(self, keys: u64) -> Duration {
         Duration::from_secs(match self {
             Self::V2 if self.has_long_cycle(keys) => 45,
-            Self::V2 => 20,
-            Self::Single | Self::Cluster => 6,
+            Self::V2 | Self::Cluster => 20,
+            Self::Single => 6,
         })
     }
 
