@@ -3,6 +3,7 @@
 //! What the load takes of the processor the servers do not have, and what waits in it
 //! counts as their delay. So requests go straight to the protocol, and no answer is decoded.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -30,6 +31,18 @@ async fn connect(url: &str) -> TcpStream {
     let stream = TcpStream::connect(url.trim_start_matches("http://")).await.expect("a member that listens");
     stream.set_nodelay(true).expect("a TCP connection");
     stream
+}
+
+/// Pauses after a request was refused for the `tried`th time.
+///
+/// # Panics
+/// If that was its last try.
+async fn wait_to_try_again(tried: usize, refusal: impl Display) {
+    assert!(tried < TRIES, "{refusal}");
+    if tried == 1 {
+        eprintln!("bench: trying again: {refusal}");
+    }
+    tokio::time::sleep(TRY_AGAIN).await;
 }
 
 /// A connection on which one method is called; clones share it.
@@ -67,11 +80,9 @@ impl Grpc {
     async fn call_while(&self, message: &impl Message, may_pass: fn(&HeaderMap) -> bool) {
         for tried in 1.. {
             let Err(refusal) = self.try_call(message).await else { return };
-            assert!(tried < TRIES && may_pass(&refusal), "{}: {refusal:?}", self.method);
-            if tried == 1 {
-                eprintln!("bench: trying again: {}: {refusal:?}", self.method);
-            }
-            tokio::time::sleep(TRY_AGAIN).await;
+            let said = format!("{}: {refusal:?}", self.method);
+            assert!(may_pass(&refusal), "{said}");
+            wait_to_try_again(tried, said).await;
         }
     }
 
@@ -125,16 +136,12 @@ impl V2 {
 
     /// Sets a key as [`Grpc::insist`] does.
     pub async fn insist(&mut self, key: &str, value: &str) {
-        for tried in 1..TRIES {
+        for tried in 1.. {
             if self.succeeds(key, Some(value)).await {
                 return;
             }
-            if tried == 1 {
-                eprintln!("bench: trying again: {}", self.answer.escape_ascii());
-            }
-            tokio::time::sleep(TRY_AGAIN).await;
+            wait_to_try_again(tried, self.answer.escape_ascii()).await;
         }
-        self.ask(key, Some(value)).await;
     }
 
     async fn succeeds(&mut self, key: &str, value: Option<&str>) -> bool {
