@@ -10,10 +10,13 @@ command -v perf >/dev/null || { echo "profile: there is no perf; install linux-p
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # perf ends with the server, whoever ends that, and has then written all it knows.
+# The server starts when perf records: a thread that begins while perf attaches would be missing.
+mkfifo "$work/control" "$work/answer"
 cat >"$work/server" <<END
-#!/bin/sh
-perf record -q -F 499 -p \$\$ -o "$work/data" 2>"$work/errors" &
+#!/bin/bash
+perf record -q -F 499 -p \$\$ -D -1 --control "fifo:$work/control,$work/answer" -o "$work/data" 2>"$work/errors" &
 echo \$! >"$work/perf"
+{ echo enable >&3; read -r -t 10 -u 4; } 3<>"$work/control" 4<>"$work/answer"
 exec "$PWD/target/profile/x86_64-unknown-linux-gnu/release/proa" "\$@"
 END
 chmod +x "$work/server"
