@@ -1,4 +1,4 @@
-//! The service manager's notification socket.
+//! The service manager's notification socket and watchdog.
 
 use std::{
     env,
@@ -7,7 +7,12 @@ use std::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixDatagram},
     },
+    process,
+    time::Duration,
 };
+
+/// Pings per `WatchdogSec=`, so that three in a row may be late or lost.
+const PINGS_PER_TIMEOUT: u32 = 4;
 
 /// Tells systemd `state`, such as `READY=1`; does nothing outside of it.
 ///
@@ -16,6 +21,33 @@ use std::{
 /// # Errors
 /// What the socket says; a daemon may go on without being heard.
 pub fn notify(state: &str) -> Result<()> {
+    send(state, false)
+}
+
+/// The period at which to call [`watchdog_ping`]: a quarter of the unit's `WatchdogSec=`.
+///
+/// `None` if systemd does not watch this process. Source: sd_watchdog_enabled(3).
+pub fn watchdog_interval() -> Option<Duration> {
+    let pid = env::var("WATCHDOG_PID").ok();
+    interval(&env::var("WATCHDOG_USEC").ok()?, pid.as_deref(), process::id())
+}
+
+/// Resets systemd's watchdog timer. Call it only while the daemon makes progress.
+///
+/// Never blocks: if systemd does not read its socket, the ping is dropped.
+pub fn watchdog_ping() {
+    let _ = send("WATCHDOG=1", true);
+}
+
+fn interval(timeout_us: &str, watched_pid: Option<&str>, own_pid: u32) -> Option<Duration> {
+    if watched_pid.is_some_and(|pid| pid.parse::<u32>() != Ok(own_pid)) {
+        return None;
+    }
+    let timeout_us = timeout_us.parse::<u64>().ok().filter(|timeout_us| *timeout_us > 0)?;
+    Some(Duration::from_micros(timeout_us) / PINGS_PER_TIMEOUT)
+}
+
+fn send(state: &str, nonblocking: bool) -> Result<()> {
     let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let path = path.to_string_lossy();
     let address = match path.strip_prefix('@') {
@@ -23,5 +55,21 @@ pub fn notify(state: &str) -> Result<()> {
         None => SocketAddr::from_pathname(&*path)?,
     };
     let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(nonblocking)?;
     socket.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_watched_process_pings() {
+        let five = Some(Duration::from_secs(5));
+        assert_eq!(interval("20000000", None, 7), five);
+        assert_eq!(interval("20000000", Some("7"), 7), five);
+        assert_eq!(interval("20000000", Some("8"), 7), None);
+        assert_eq!(interval("0", None, 7), None);
+        assert_eq!(interval("soon", None, 7), None);
+    }
 }
