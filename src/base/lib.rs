@@ -1,6 +1,7 @@
 //! What every part of Proa shares: ids, durations, settings, flags, the kernel
 //! command line, local addresses, logging.
 
+pub mod audit;
 pub mod cli;
 pub mod cmdline;
 pub mod copied;
