@@ -5,6 +5,7 @@ pub mod audit;
 pub mod cli;
 pub mod cmdline;
 pub mod copied;
+pub mod disk;
 pub mod dns;
 pub mod duration;
 pub mod file;

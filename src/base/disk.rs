@@ -1,0 +1,91 @@
+//! Free space of a file system, and the part of it that is reserved for the system.
+
+use std::{ffi::CString, io, mem, os::unix::ffi::OsStrExt as _, path::Path};
+
+/// The user and group ID that may use ext4's reserved blocks on a machine's `/var` (`resuid=`, `resgid=`).
+///
+/// ext4's default is user 0, which most containers run as. The image calls this group `reserve`.
+pub const RESERVE_ID: u32 = 2_000_000_001;
+
+/// ext4 keeps 2 % of its blocks, and at most this many, for its own metadata. They count as free.
+///
+/// Source: the kernel's ext4 admin guide, `reserved_clusters`.
+const MAX_METADATA_BLOCKS: u64 = 4096;
+
+/// The result of statvfs(3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// Size of the file system.
+    pub size_bytes: u64,
+    /// Free space that every process may use.
+    pub available_bytes: u64,
+    /// Free space that members of the group [`RESERVE_ID`] may use, `available_bytes` included.
+    pub with_reserve_bytes: u64,
+    /// Free inodes; `None` if the file system has no fixed number of them.
+    pub free_inodes: Option<u64>,
+}
+
+/// The usage of the file system that holds `path`.
+///
+/// # Errors
+/// Those of statvfs(3).
+pub fn usage(path: &Path) -> io::Result<Usage> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: all zeros is a valid statvfs.
+    let mut stat: libc::statvfs = unsafe { mem::zeroed() };
+    // SAFETY: a C string and a place for the result, both alive during the call.
+    if unsafe { libc::statvfs(path.as_ptr(), &raw mut stat) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    let with_reserve = stat.f_bfree.saturating_sub(MAX_METADATA_BLOCKS).max(stat.f_bavail);
+    Ok(Usage {
+        size_bytes: bytes(stat.f_blocks),
+        available_bytes: bytes(stat.f_bavail),
+        with_reserve_bytes: bytes(with_reserve),
+        free_inodes: (stat.f_files > 0).then_some(stat.f_favail),
+    })
+}
+
+/// The bytes that this process can still write to the file system that holds `path`.
+///
+/// Reserved blocks count for root in the group [`RESERVE_ID`]: it may use them on `/var` as a member of
+/// that group, and on other ext4 file systems as root.
+///
+/// # Errors
+/// Those of statvfs(3).
+pub fn usable_bytes(path: &Path) -> io::Result<u64> {
+    let usage = usage(path)?;
+    // SAFETY: geteuid(2) has no preconditions.
+    let is_root = unsafe { libc::geteuid() } == 0;
+    Ok(if is_root && groups().contains(&RESERVE_ID) {
+        usage.with_reserve_bytes
+    } else {
+        usage.available_bytes
+    })
+}
+
+/// The supplementary groups of this process.
+pub fn groups() -> Vec<u32> {
+    // SAFETY: with a size of 0, getgroups(2) only counts.
+    let count = unsafe { libc::getgroups(0, std::ptr::null_mut()) };
+    let mut groups = vec![0; usize::try_from(count).unwrap_or(0)];
+    // SAFETY: the vector has room for `count` IDs.
+    let count = unsafe { libc::getgroups(count, groups.as_mut_ptr()) };
+    groups.truncate(usize::try_from(count).unwrap_or(0));
+    groups
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_lies_between_available_space_and_size() {
+        let found = usage(&std::env::temp_dir()).unwrap();
+        assert!(0 < found.available_bytes && found.available_bytes <= found.with_reserve_bytes, "{found:?}");
+        assert!(found.with_reserve_bytes <= found.size_bytes, "{found:?}");
+        assert_eq!(usable_bytes(Path::new("/no/such/path")).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+}
