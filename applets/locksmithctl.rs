@@ -10,7 +10,7 @@ use proa_base::{
     settings::list,
     usage::{Argument, Flag, Usage, rows},
 };
-use proa_etcd_client::tls::Pass;
+use proa_net::tls::Pass;
 use proa_update_engine::{
     locksmith::{Error, Store, command, config::Config},
     settings::Endpoints,

@@ -19,12 +19,9 @@ use proa_base::{
     usage::Usage,
     utc::utc,
 };
-use proa_etcd_client::{
-    Client, Timeouts,
-    api::etcdserverpb::PutRequest,
-    tls::{Pass, STALE_FOR, TlsError, read_keys},
-};
+use proa_etcd_client::{Client, Timeouts, api::etcdserverpb::PutRequest};
 use proa_key::{Authority, ClusterKey, Keys, OUT_PREFIX, Role};
+use proa_net::tls::{Pass, STALE_FOR, TlsError, read_keys};
 
 use crate::Applet;
 

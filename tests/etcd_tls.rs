@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use etcd::{PATIENCE, free_url, wait_for};
 use pki::Ca;
-use proa_etcd_client::tls::{ClientTls, TlsFiles};
+use proa_net::tls::{ClientTls, TlsFiles};
 use process::{Process, etcdctl};
 
 fn secure(url: &str) -> String {

@@ -19,18 +19,19 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/update/model", "proa-update-model", Kind::Pure, &["proa-base"]),
     ("src/docker/model", "proa-docker-model", Kind::Pure, &["proa-base"]),
     ("src/key",          "proa-key",          Kind::Pure, &[]),
-    ("src/etcd/member",  "proa-etcd-member",  Kind::Io,   &["proa-etcd-api", "proa-etcd-client", "proa-etcd-replica", "proa-etcd-store", "proa-key"]),
-    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key"]),
-    ("src/etcd/client",  "proa-etcd-client",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-key"]),
-    ("src/fleet/daemon", "proa-fleet-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key"]),
+    ("src/net",          "proa-net",          Kind::Io,   &["proa-base", "proa-etcd-api", "proa-key"]),
+    ("src/etcd/member",  "proa-etcd-member",  Kind::Io,   &["proa-etcd-api", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
+    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
+    ("src/etcd/client",  "proa-etcd-client",  Kind::Io,   &["proa-etcd-api", "proa-net"]),
+    ("src/fleet/daemon", "proa-fleet-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-net"]),
     ("src/update/disk",   "proa-update-disk",   Kind::Io,   &["proa-update-model"]),
-    ("src/update/engine", "proa-update-engine", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-update-disk", "proa-update-model"]),
-    ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-update-model"]),
+    ("src/update/engine", "proa-update-engine", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-update-disk", "proa-update-model", "proa-net"]),
+    ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-update-model", "proa-net"]),
     ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &[]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
-    ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-boot", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server"]),
+    ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-boot", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net"]),
     ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),
     ("tests/ports",      "proa-test-ports",   Kind::Io,   &[]),
     (".",                "proa",              Kind::Io,   &["proa-applets"]),
@@ -59,7 +60,7 @@ const IO_PATHS: &[&str] = &[
 ];
 
 /// What looks a host's name up in the C library, which finds nothing in our binary
-/// (`src/names.rs`), or may: `proa_etcd_client::host` does it instead.
+/// (`src/names.rs`), or may: `proa_net::host` does it instead.
 const LOOKUPS: &[&str] = &[
     "lookup_host((",
     "to_socket_addrs",
@@ -72,7 +73,7 @@ const LOOKUPS: &[&str] = &[
 ];
 
 /// Who gives them addresses, and no names.
-const DIALERS: [&str; 2] = ["src/etcd/client/host.rs", "src/etcd/client/names.rs"];
+const DIALERS: [&str; 2] = ["src/net/host.rs", "src/net/names.rs"];
 
 /// The longest a source file may be without a reason in its `//!`.
 const MOST_LINES: usize = 500;
@@ -179,11 +180,7 @@ fn hosts_are_looked_up_in_one_place() {
         let text = fs::read_to_string(&path).expect("a source file");
         let product = text.split("#[cfg(test)]").next().unwrap_or("");
         for banned in LOOKUPS {
-            assert!(
-                !product.contains(banned),
-                "{} names {banned}; use proa_etcd_client::host",
-                path.display()
-            );
+            assert!(!product.contains(banned), "{} names {banned}; use proa_net::host", path.display());
         }
     }
 }

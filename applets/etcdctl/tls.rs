@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use proa_etcd_client::tls::{Pass, TlsFiles};
+use proa_net::tls::{Pass, TlsFiles};
 
 use super::args::{Args, is_true};
 use super::failure::Failure;

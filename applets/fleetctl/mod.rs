@@ -15,9 +15,9 @@ use std::{process::ExitCode, time::Duration};
 use args::Command;
 use change::Waiting;
 use proa_base::usage::Usage;
-use proa_etcd_client::tls::Pass;
 use proa_fleet_daemon::client::Endpoint;
 use proa_fleet_model::registry::DesiredState;
+use proa_net::tls::Pass;
 use remote::Remote;
 
 use crate::Applet;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proa_etcd_client::tls::Pass;
+use proa_net::tls::Pass;
 
 use super::{APPLET, args, remote::Remote};
 

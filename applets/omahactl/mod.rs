@@ -9,7 +9,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 use args::Command;
 use http::Method;
-use proa_etcd_client::tls::{Pass, TlsFiles};
+use proa_net::tls::{Pass, TlsFiles};
 use proa_update_model::omaha::bare_id;
 use proa_update_server::client::{self, Endpoint};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use proa_etcd_client::web::Proxies;
+use proa_net::web::Proxies;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

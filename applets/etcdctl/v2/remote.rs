@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use proa_etcd_client::tls::TlsFiles;
-use proa_etcd_client::web::Proxies;
+use proa_net::tls::TlsFiles;
+use proa_net::web::Proxies;
 use serde::Deserialize;
 
 use super::super::addresses;

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::login::Login;
 use crate::route::Route;
 use crate::timeouts::Timeouts;
-use crate::tls::ClientTls;
+use proa_net::tls::ClientTls;
 
 /// Whether a request may be carried out twice.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -12,21 +12,8 @@ use tokio::time::timeout;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 
-use crate::socket::Socket;
-use crate::tls::{ClientTls, Stream};
-
-/// Dials who is at `url` and shakes hands, if that or the cluster asks for TLS.
-///
-/// # Errors
-/// What went wrong with the connection or was wrong with a certificate.
-pub async fn reach(url: &Url, tls: Option<&ClientTls>) -> io::Result<Stream<Socket>> {
-    let socket = Socket::connect(&url.address).await?;
-    let Some(tls) = tls.filter(|tls| tls.is_for(url)) else { return Ok(Stream::Plain(socket)) };
-    match tls.connect(&url.address.authority(), socket).await {
-        Err(error) if tls.forgives(url, &error) => Socket::connect(&url.address).await.map(Stream::Plain),
-        shaken => shaken,
-    }
-}
+use proa_net::tls::{ClientTls, Stream};
+use proa_net::{Socket, reach};
 
 /// Dials a member and, with TLS, shakes hands with it.
 #[derive(Clone)]

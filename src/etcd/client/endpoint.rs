@@ -9,7 +9,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::dial::Dialer;
 use crate::error::Error;
-use crate::tls::{ClientTls, TlsFiles};
+use proa_net::tls::{ClientTls, TlsFiles};
 
 /// A dead connection is noticed after this plus [`PING_TIMEOUT`]. Servers of
 /// the Go implementation close a connection pinged more often than every 5 s.

@@ -7,26 +7,18 @@ mod call;
 mod dial;
 mod endpoint;
 mod error;
-pub mod host;
 mod keep_alive;
 mod login;
-mod names;
 mod pass_on;
 mod pb;
 mod queue;
 mod route;
-mod socket;
-pub mod srv;
-mod stagger;
 mod timeouts;
-pub mod tls;
 mod watch;
-pub mod web;
 
 use std::sync::Arc;
 
 use call::{Caller, Repeat};
-pub use dial::reach;
 pub use error::Error;
 pub use keep_alive::KeepAlive;
 use login::Login;
@@ -51,9 +43,9 @@ use proa_etcd_api::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse,
 };
+use proa_net::tls;
 use prost::bytes::Bytes;
 pub use queue::{Place, key_of};
-pub use socket::Socket;
 pub use timeouts::Timeouts;
 pub use tonic::Code;
 use tonic::transport::Channel;

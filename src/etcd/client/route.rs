@@ -15,7 +15,7 @@ use crate::endpoint::Members;
 use crate::error::{Error, classify};
 use crate::pb::{ClusterClient, MaintenanceClient};
 use crate::timeouts::Timeouts;
-use crate::tls::ClientTls;
+use proa_net::tls::ClientTls;
 
 /// How old the member list may become: a member that was added is known a
 /// minute later, which costs one small request a minute.

@@ -5,14 +5,12 @@ pub mod answers;
 #[cfg(test)]
 mod crashed;
 pub mod database;
-pub mod listener;
 pub mod log;
 pub mod log_dir;
 pub mod metrics;
 pub mod node;
 pub mod peer;
 pub mod snapshot;
-pub mod tls;
 pub mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

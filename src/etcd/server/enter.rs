@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use proa_etcd_member::node::{MemberChange, Node};
 use proa_etcd_member::peer::question::{Entry, ask_entry};
-use proa_etcd_member::tls::PeerTls;
+use proa_net::tls::server::PeerTls;
 use tokio::sync::watch;
 
 use crate::lan::LanConfig;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use proa_base::cmdline;
-use proa_etcd_member::tls::ClientName;
 use proa_etcd_store::Bounds;
 use proa_key::Role;
+use proa_net::tls::server::ClientName;
 
 use crate::grpc::Front;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use proa_base::copied::take_new_id;
 use proa_base::ids::MachineId;
-use proa_etcd_client::tls::ClientTls;
-use proa_etcd_member::listener::Listener;
 use proa_etcd_member::node::{Bootstrap, NodeError, is_member};
-use proa_etcd_member::tls::{PeerTls, ServerTls};
+use proa_net::listener::Listener;
+use proa_net::tls::ClientTls;
+use proa_net::tls::server::{PeerTls, ServerTls};
 use tokio::sync::watch;
 
 use crate::config::{Cluster, Config, Fallback, Registration, SrvDomain, SrvRole, Start};

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use proa_base::settings::{Program, Settings, checks, setting, switch};
 use proa_etcd_api::url::{self, is_on_network};
-use proa_etcd_client::tls::{ClientTls, HANDSHAKE_RECORD};
-use proa_etcd_client::{Socket, reach};
-use proa_etcd_member::listener::{Listen, Listener};
 use proa_etcd_member::peer::question;
+use proa_net::listener::{Listen, Listener};
+use proa_net::tls::{ClientTls, HANDSHAKE_RECORD};
+use proa_net::{Socket, reach};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 

@@ -12,9 +12,9 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use proa_etcd_client::tls::{Fresh, TlsError, read_keys};
 use proa_etcd_replica::founding::ALIVE_MS;
 use proa_key::{ClusterKey, Keys, TAG_BYTES};
+use proa_net::tls::{Fresh, TlsError, read_keys};
 use prost::Message as _;
 
 /// How long a number is told; it counts for as long again.

@@ -13,7 +13,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
-use proa_etcd_client::{Error as StoreError, tls::TlsFiles};
+use proa_etcd_client::Error as StoreError;
 use proa_fleet_model::{
     api::{
         self, ApiError, Existing, MachinePage, PageToken, Put, UnitPage, UnitStatePage, from_json, is_dead,
@@ -29,6 +29,7 @@ use proa_fleet_model::{
     unit_name::UnitName,
 };
 use proa_key::Role;
+use proa_net::tls::TlsFiles;
 use tokio::sync::Semaphore;
 
 use crate::{

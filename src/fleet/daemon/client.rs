@@ -9,8 +9,8 @@ use hyper::{
     client::conn::http1,
 };
 use proa_etcd_api::url::{Address, Url};
-use proa_etcd_client::tls::{ClientTls, TlsFiles};
-use proa_etcd_client::web::{Line, Proxies, Target};
+use proa_net::tls::{ClientTls, TlsFiles};
+use proa_net::web::{Line, Proxies, Target};
 
 /// The largest answer that is read into memory: 10 000 units of 4 KiB.
 const MAX_ANSWER_BYTES: usize = 64 << 20;

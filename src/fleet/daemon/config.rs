@@ -15,7 +15,7 @@ use proa_base::{
     settings::{BadSetting, Program, Settings, checks, read_file, setting, switch},
     text,
 };
-use proa_etcd_client::tls::{Pass, TlsError, TlsFiles};
+use proa_net::tls::{Pass, TlsError, TlsFiles};
 
 /// Where fleetd looks for its file when `-config` is not given.
 pub const CONFIG_FILE: &str = "/etc/fleet/fleet.conf";

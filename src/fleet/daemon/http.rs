@@ -21,11 +21,11 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use proa_etcd_client::{
+use proa_key::Role;
+use proa_net::{
     host,
     tls::{Door, until_out},
 };
-use proa_key::Role;
 use tokio::{
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::Semaphore,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use http::Method;
-use proa_etcd_client::web::ask::{Place, ask};
+use proa_net::web::ask::{Place, ask};
 use serde::Deserialize;
 use tokio::time::sleep;
 

@@ -5,13 +5,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use proa_base::file;
-use proa_etcd_client::{
-    Client, Error, WatchItem,
-    api::etcdserverpb::RangeRequest,
-    prefix_range,
-    tls::{Pass, out_file},
-};
+use proa_etcd_client::{Client, Error, WatchItem, api::etcdserverpb::RangeRequest, prefix_range};
 use proa_key::{OUT_PREFIX, ShutOut};
+use proa_net::tls::{Pass, out_file};
 use tokio::time::sleep;
 
 /// Between two attempts to reach a store that did not answer.

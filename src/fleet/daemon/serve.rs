@@ -3,8 +3,8 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use proa_etcd_client::Timeouts;
-use proa_etcd_client::tls::{Door, TlsError};
 use proa_fleet_model::registry::LeaseId;
+use proa_net::tls::{Door, TlsError};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,

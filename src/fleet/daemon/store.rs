@@ -9,12 +9,12 @@ use proa_etcd_api::{
     },
     mvccpb::{self, KeyValue},
 };
-use proa_etcd_client::tls::TlsFiles;
 use proa_etcd_client::{Client, Error, Timeouts, Watch, WatchItem, prefix_range};
 use proa_fleet_model::{
     registry::{Entry, Event, Key, LeaseId, PREFIX, Revision},
     txn::{Guard, MAX_TXN_OPS, Op, Txn},
 };
+use proa_net::tls::TlsFiles;
 
 /// Entries of one range request. 1000 records of 200 bytes are far from any
 /// limit of a message, and 10 000 units take ten round trips.

@@ -9,7 +9,7 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     client::conn::http1,
 };
-use proa_etcd_client::{
+use proa_net::{
     tls::{ClientTls, TlsError, TlsFiles, is_untrusted},
     web::{BadTarget, Line, Proxies, Target},
 };

@@ -7,8 +7,8 @@ use proa_base::{
     cmdline, duration,
     settings::{BadSetting, Program, Settings, checks, list, setting},
 };
-use proa_etcd_client::{
-    Client, Timeouts,
+use proa_etcd_client::{Client, Timeouts};
+use proa_net::{
     tls::{Pass, TlsFiles},
     web::Proxies,
 };

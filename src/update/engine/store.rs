@@ -123,7 +123,7 @@ impl Store {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use proa_etcd_client::tls::TlsFiles;
+    use proa_net::tls::TlsFiles;
 
     #[test]
     fn a_missing_file_ends_requests_and_not_the_updater() {

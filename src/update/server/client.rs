@@ -9,8 +9,8 @@ use hyper::{
     body::{Bytes, Frame},
     client::conn::http1,
 };
-use proa_etcd_client::{
-    api::url::Url,
+use proa_etcd_client::api::url::Url;
+use proa_net::{
     tls::{ClientTls, TlsError, TlsFiles},
     web::{Line, Proxies, Target},
 };

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use proa_base::settings::{BadSetting, Program, Settings, checks, setting};
-use proa_etcd_client::tls::{Pass, TlsError, TlsFiles};
+use proa_net::tls::{Pass, TlsError, TlsFiles};
 
 /// All that omahad can be told.
 pub const PROGRAM: Program = Program {

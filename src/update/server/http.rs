@@ -10,8 +10,8 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use proa_etcd_client::tls::{Stream, until_out};
 use proa_key::Role;
+use proa_net::tls::{Stream, until_out};
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_io_timeout::TimeoutStream;
 

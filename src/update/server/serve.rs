@@ -10,8 +10,8 @@ use std::{
 
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use proa_etcd_client::host;
-use proa_etcd_client::tls::{Door, Pass, TlsError};
+use proa_net::host;
+use proa_net::tls::{Door, Pass, TlsError};
 use proa_update_model::omaha::DOCUMENT_BYTES_MAX;
 use tokio::{
     net::TcpListener,

@@ -3,7 +3,7 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use proa_etcd_client::{
+use proa_net::{
     Socket,
     tls::{Door, Fresh, Guest, Stream, TlsError, VERSIONS, identity, provider},
 };

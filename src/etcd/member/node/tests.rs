@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::crashed::crashed_copy;
-use crate::tls::PeerTls;
+use proa_net::tls::server::PeerTls;
 
 /// Generous: the machine that tests may be busy with other things.
 const PATIENCE: Duration = Duration::from_secs(60);

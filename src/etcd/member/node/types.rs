@@ -10,8 +10,8 @@ use proa_etcd_api::mvccpb::Event;
 use proa_etcd_store::{AuthState, Head, v2};
 
 use crate::database::StoredView;
-use crate::listener::Listen;
-use crate::tls::PeerTls;
+use proa_net::listener::Listen;
+use proa_net::tls::server::PeerTls;
 
 /// What one member is started with.
 #[derive(Clone, Debug)]

@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use proa_etcd_client::Socket;
-use proa_etcd_client::tls::{Guest, Stream, until_out};
 use proa_key::Role;
+use proa_net::Socket;
+use proa_net::tls::{Guest, Stream, until_out};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -16,13 +16,13 @@ use super::frame::{Frame, HANDSHAKE_BYTES, Handshake, MAGIC, MAX_FRAME_BYTES, Pu
 use super::question;
 use super::snapshot::{self, Receiving};
 use super::{Incoming, Shared, web};
-use crate::listener::Listener;
 use crate::lock;
 use crate::metrics::METRICS;
-use crate::tls::{Caller, ServerTls};
+use proa_net::listener::Listener;
+use proa_net::tls::server::{Caller, ServerTls};
 
 /// Connections of members at a time: a few for each of seven. Strangers are
-/// bounded by the [`crate::tls::Gate`].
+/// bounded by the [`proa_net::tls::server::Gate`].
 const MAX_CONNECTIONS: usize = 64;
 /// Longest wait for a stranger to say who it is.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

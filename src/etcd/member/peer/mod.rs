@@ -24,15 +24,15 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use proa_etcd_api::url::Url;
-use proa_etcd_client::tls::ClientTls;
 use proa_etcd_replica::eraftpb::Message;
+use proa_net::tls::ClientTls;
 use tokio::sync::watch;
 
 use crate::database::CopiedFile;
-use crate::listener::Listen;
 use crate::lock;
-use crate::tls::{Gate, PeerTls, ServerTls};
 use frame::{Frame, Handshake, Purpose};
+use proa_net::listener::Listen;
+use proa_net::tls::server::{Gate, PeerTls, ServerTls};
 use queue::Queue;
 
 /// What peers bring.

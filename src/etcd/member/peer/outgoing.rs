@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use proa_etcd_api::url;
-use proa_etcd_client::tls::{Stream, in_words};
-use proa_etcd_client::{Socket, reach};
+use proa_net::tls::{Stream, in_words};
+use proa_net::{Socket, reach};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proa_etcd_api::etcdserverpb::{Member, MemberListResponse};
-use proa_etcd_client::Socket;
-use proa_etcd_client::tls::{ClientTls, Stream};
+use proa_net::Socket;
+use proa_net::tls::{ClientTls, Stream};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;

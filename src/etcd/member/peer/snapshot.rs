@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proa_etcd_api::url;
-use proa_etcd_client::Socket;
-use proa_etcd_client::tls::{BlockingStream, ClientTls};
 use proa_etcd_replica::eraftpb::{Message, MessageType};
+use proa_net::Socket;
+use proa_net::tls::{BlockingStream, ClientTls};
 use sha2::{Digest, Sha256};
 
 use super::frame::{ANSWER_BYTES, Handshake, Verdict};

@@ -16,8 +16,8 @@ use proa_etcd_api::EtcdError;
 use proa_etcd_api::command::auth_change::Change;
 use proa_etcd_api::command::{AuthChange, Command, Requester, TokenGrant, command::Op};
 use proa_etcd_member::node::{Node, ReadView};
-use proa_etcd_member::tls::ClientName;
 use proa_etcd_store::{AuthState, Bounds, Need, authorise};
+use proa_net::tls::server::ClientName;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use proa_base::settings::{Settings, Source};
 use proa_etcd_api::url::{self, Address};
-use proa_etcd_client::tls::Pass;
-use proa_etcd_member::listener::Listen;
+use proa_net::listener::Listen;
+use proa_net::tls::Pass;
 
 use crate::auth::{AuthConfig, TokenKind};
 use crate::metrics::Detail;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use proa_base::settings::{Settings, checks};
 use proa_etcd_api::url;
-use proa_etcd_client::tls::{ClientTls, Pass, TlsError, TlsFiles};
-use proa_etcd_member::listener::Listen;
-use proa_etcd_member::tls::{PeerTls, ServerRules, ServerTls, Versions};
+use proa_net::listener::Listen;
+use proa_net::tls::server::{PeerTls, ServerRules, ServerTls, Versions};
+use proa_net::tls::{ClientTls, Pass, TlsError, TlsFiles};
 
 use super::{BadConfig, Machine};
 use crate::self_signed::self_signed;

@@ -25,10 +25,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use http::HeaderMap;
 use proa_base::settings::Settings;
 use proa_etcd_api::url;
-use proa_etcd_client::tls::{ClientTls, TlsFiles, certificates, common_name};
 use proa_etcd_client::{Client, Error, Timeouts};
-use proa_etcd_member::listener::Listen;
-use proa_etcd_member::tls::{ServerRules, ServerTls};
+use proa_net::listener::Listen;
+use proa_net::tls::server::{ServerRules, ServerTls};
+use proa_net::tls::{ClientTls, TlsFiles, certificates, common_name};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, Status};
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use proa_base::notify::notify;
-use proa_etcd_client::tls::{Door, Pass};
+use proa_net::tls::{Door, Pass};
 use proa_update_model::reboot::gate::Why;
 use tokio::{
     signal::unix::{SignalKind, signal},

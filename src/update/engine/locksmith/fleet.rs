@@ -4,7 +4,7 @@ use std::path::Path;
 
 use http::Method;
 use proa_etcd_api::url::{Address, Url};
-use proa_etcd_client::web::ask::{Answer, Place, ask};
+use proa_net::web::ask::{Answer, Place, ask};
 use proa_update_model::reboot::gate::Drain;
 use serde::{Deserialize, Serialize};
 

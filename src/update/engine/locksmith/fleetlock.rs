@@ -10,7 +10,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use proa_etcd_client::{
+use proa_net::{
     Socket, host,
     tls::{Door, Stream},
 };

@@ -8,7 +8,8 @@ use proa_etcd_api::{
     etcdserverpb::{Member, MemberListRequest, MoveLeaderRequest, StatusRequest},
     url::{self, Address},
 };
-use proa_etcd_client::{Timeouts, host::lookup};
+use proa_etcd_client::Timeouts;
+use proa_net::host::lookup;
 use proa_update_model::reboot::quorum::{Own, Place, Voter, own};
 use tokio::time::timeout;
 

@@ -10,10 +10,8 @@ use proa_etcd_api::{
     },
     mvccpb::KeyValue,
 };
-use proa_etcd_client::{
-    Client, KeepAlive, Timeouts,
-    web::ask::{Answer, Place, ask},
-};
+use proa_etcd_client::{Client, KeepAlive, Timeouts};
+use proa_net::web::ask::{Answer, Place, ask};
 use proa_update_model::reboot::{
     lease::{Intent, PREFIX, Record, Suspect, holder_key, intent_key, suspect_key, turn_key},
     semaphore::{Semaphore, key},

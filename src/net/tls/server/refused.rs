@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use proa_etcd_client::tls::in_words;
+use crate::tls::in_words;
 use rustls::{CertificateError, Error};
 
 use crate::lock;

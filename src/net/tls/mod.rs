@@ -14,6 +14,7 @@ mod p521;
 mod pass;
 mod refusal;
 mod roots;
+pub mod server;
 mod signature;
 mod stream;
 mod trust;
@@ -115,7 +116,7 @@ impl ClientTls {
     }
 
     /// Whether a pass says when TLS is spoken, and not the scheme of a URL.
-    pub(crate) fn has_pass(&self) -> bool {
+    pub fn has_pass(&self) -> bool {
         self.has_pass
     }
 

@@ -14,10 +14,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proa_etcd_client::Socket;
-use proa_etcd_client::tls::{
-    ClientTls, Door, Fresh, Guest, HANDSHAKE_RECORD, Stream, TlsError, common_name, identity,
-};
+use crate::Socket;
+use crate::tls::{ClientTls, Door, Fresh, Guest, HANDSHAKE_RECORD, Stream, TlsError, common_name, identity};
 use proa_key::Role;
 use rustls::server::NoServerSessionStorage;
 use rustls::{CommonState, ServerConfig};

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use proa_etcd_client::tls::x509::{Certificate, Purpose};
-use proa_etcd_client::tls::{Roots, TlsError, common_name, provider, verify_tls12, verify_tls13};
+use crate::tls::x509::{Certificate, Purpose};
+use crate::tls::{Roots, TlsError, common_name, provider, verify_tls12, verify_tls13};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;

@@ -1,6 +1,6 @@
 //! Versions and cipher suites by etcd's names.
 
-use proa_etcd_client::tls::{TlsError, VERSIONS as ALL, provider as usual};
+use crate::tls::{TlsError, VERSIONS as ALL, provider as usual};
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 

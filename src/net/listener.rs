@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::Socket;
 use proa_etcd_api::url::{self, Address, HostPort, Url};
-use proa_etcd_client::Socket;
 use socket2::{Domain, SockAddr, SockFilter, SockRef, Type};
 use tokio::net::{TcpListener, UnixListener};
 
