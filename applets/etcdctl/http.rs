@@ -156,27 +156,3 @@ fn request(ask: &Ask, at: &Address) -> Result<Request<Full<Bytes>>, Error> {
     };
     request.body(Full::new(body)).map_err(|error| Error::Broken(error.to_string()))
 }
-
-/// A path or a value of a form with everything escaped but what is plain in both.
-pub fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
-                out.push(char::from(byte))
-            }
-            _ => out += &format!("%{byte:02X}"),
-        }
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_plain_letters_stay_as_they_are() {
-        assert_eq!(escape("/a b/é?&=+%"), "/a%20b/%C3%A9%3F%26%3D%2B%25");
-    }
-}

@@ -4,9 +4,10 @@ use std::{cell::Cell, path::Path, time::Duration};
 
 use http::{Method, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::body::{Bytes, Incoming};
+use proa_base::percent::component as encode;
 use proa_fleet_daemon::{
     OPEN, OWN_CLIENT,
-    client::{self, Endpoint, encode},
+    client::{self, Endpoint},
 };
 use proa_fleet_model::{
     api::{ErrorBody, Machine, MachinePage, Unit, UnitPage, UnitState, UnitStatePage},

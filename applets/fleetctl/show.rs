@@ -5,7 +5,8 @@ use std::io::{Write, stdout};
 use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use proa_fleet_daemon::{EXIT_STATUS, client::encode, journal::Output};
+use proa_base::percent::component as encode;
+use proa_fleet_daemon::{EXIT_STATUS, journal::Output};
 use proa_fleet_model::{
     unit_file::UnitFile,
     view::{self, Column, FileColumn, MachineColumn, StateColumn, Style, json},

@@ -16,6 +16,7 @@ pub mod machine;
 pub mod near;
 pub mod net;
 pub mod notify;
+pub mod percent;
 pub mod random;
 pub mod settings;
 pub mod text;

@@ -4,12 +4,12 @@ use std::io::BufRead as _;
 
 use hyper::Method;
 use hyper::body::Bytes;
+use proa_base::percent::path as escape;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::super::args::{Flag, switch, value};
 use super::super::emit;
-use super::super::http::escape;
 use super::remote::Refusal;
 use super::{Context, End};
 

@@ -3,10 +3,10 @@
 use std::io::Read as _;
 
 use hyper::Method;
+use proa_base::percent::path as escape;
 
 use super::super::args::{Flag, switch, value};
 use super::super::emit;
-use super::super::http::escape;
 use super::node::{Node, Response};
 use super::{Context, End, Output};
 

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use hyper::Method;
+use proa_base::percent::path as escape;
 use proa_net::web::Proxies;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::super::args::{Flag, switch};
-use super::super::http::{self, Answer, Ask, escape};
+use super::super::http::{self, Answer, Ask};
 use super::super::{emit, go};
 use super::{Context, End, NOT_HEALTHY};
 

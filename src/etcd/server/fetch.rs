@@ -62,15 +62,3 @@ async fn ask(method: Method, url: &str, form: Option<String>, proxy: Option<&str
     let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await.map_err(io::Error::other)?;
     Ok(Answer { status: head.status, body: body.to_bytes() })
 }
-
-/// `text` as a value of a form or a query.
-pub fn escape(text: &str) -> String {
-    let mut out = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte.into()),
-            byte => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}

@@ -124,7 +124,7 @@ pub enum Error {
 /// [`Error`]; `timeout` covers the connection and the header, not the body.
 ///
 /// # Panics
-/// When `path` is no path and query of a URL: encode names with [`encode`].
+/// When `path` is no path and query of a URL: encode names with [`proa_base::percent`].
 pub async fn send(
     endpoint: &Endpoint,
     method: Method,
@@ -180,20 +180,6 @@ pub async fn read(
     }
 }
 
-/// Percent-encodes one segment of a path or one value of a query.
-///
-/// Source: RFC 3986, 2.3: unreserved characters stand for themselves.
-pub fn encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,11 +206,5 @@ mod tests {
             let got = text.parse::<Endpoint>().map(|endpoint| endpoint.to_string());
             assert_eq!(got.map_err(drop), want, "{text}");
         }
-    }
-
-    #[test]
-    fn odd_names_are_encoded() {
-        assert_eq!(encode("a@1.service"), "a%401.service");
-        assert_eq!(encode("a\\x2d/é"), "a%5Cx2d%2F%C3%A9");
     }
 }

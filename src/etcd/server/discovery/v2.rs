@@ -4,7 +4,7 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::{DiscoveryError, Myself, Registered, Trouble};
-use crate::fetch::{Answer, escape, fetch};
+use crate::fetch::{Answer, fetch};
 
 /// A token's URL.
 pub struct V2Registry {
@@ -39,7 +39,9 @@ impl V2Registry {
     /// Creates this member's entry; one that is there already is looked at next.
     pub(super) async fn register(&self, myself: &Myself) -> Result<(), Trouble> {
         let path = format!("/{:x}?prevExist=false", myself.id);
-        let answer = self.ask(Method::PUT, &path, Some(format!("value={}", escape(&myself.value)))).await?;
+        let answer = self
+            .ask(Method::PUT, &path, Some(format!("value={}", proa_base::percent::component(&myself.value))))
+            .await?;
         if answer.status == StatusCode::PRECONDITION_FAILED {
             return Ok(());
         }

@@ -17,7 +17,9 @@ pub enum Decoded {
 
 /// Decodes the path of a request.
 pub fn decode(uri: &Uri) -> Decoded {
-    let Ok(path) = unescape(uri.path().as_bytes(), Plus::IsPlus) else { return Decoded::Broken };
+    let Ok(path) = unescape(uri.path().as_bytes(), Plus::IsPlus) else {
+        return Decoded::Broken;
+    };
     let mut clean = path::clean(&path);
     if path.ends_with(b"/") && clean != b"/" {
         clean.push(b'/');
@@ -25,27 +27,12 @@ pub fn decode(uri: &Uri) -> Decoded {
     if clean == path {
         return Decoded::Clean(path);
     }
-    let mut location = escape(&clean);
+    let mut location = proa_base::percent::go_path(&clean);
     if let Some(query) = uri.query() {
         location.push('?');
         location.push_str(query);
     }
     Decoded::Elsewhere(location)
-}
-
-/// Source: Go's `shouldEscape` for paths.
-fn escape(path: &[u8]) -> String {
-    let mut out = String::with_capacity(path.len());
-    for &byte in path {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' => out.push(char::from(byte)),
-            b'-' | b'_' | b'.' | b'~' | b'$' | b'&' | b'+' | b',' | b'/' | b':' | b';' | b'=' | b'@' => {
-                out.push(char::from(byte));
-            }
-            byte => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
 }
 
 #[cfg(test)]

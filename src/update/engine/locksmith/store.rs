@@ -1,8 +1,9 @@
 //! The lock and the records beside it, in the store.
 
-use std::{collections::BTreeMap, fmt::Write as _, io::ErrorKind, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, time::Duration};
 
 use http::Method;
+use proa_base::percent;
 use proa_etcd_api::{
     etcdserverpb::{
         Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
@@ -122,7 +123,7 @@ impl Store {
     /// # Errors
     /// When no member answers, or the value is none.
     pub async fn lock(&self, group: &str) -> Result<Lock, Error> {
-        let path = format!("/v2/keys{}?quorum=true", percent(&key(group)));
+        let path = format!("/v2/keys{}?quorum=true", percent::path(&key(group)));
         let answer = self.keys(Method::GET, &path, String::new()).await?;
         match answer {
             Ok(node) => {
@@ -145,8 +146,8 @@ impl Store {
             Some(index) => format!("prevIndex={index}"),
             None => "prevExist=false".to_owned(),
         };
-        let path = format!("/v2/keys{}?{guard}", percent(&key(group)));
-        let body = format!("value={}", percent(&new.render()));
+        let path = format!("/v2/keys{}?{guard}", percent::path(&key(group)));
+        let body = format!("value={}", percent::path(&new.render()));
         match self.keys(Method::PUT, &path, body).await? {
             Ok(_) => Ok(true),
             Err(error) if matches!(error.error_code, COMPARE_FAILED | NODE_EXIST | KEY_NOT_FOUND) => {
@@ -437,18 +438,4 @@ impl From<KeysError> for Error {
     fn from(error: KeysError) -> Self {
         Self::Keys(format!("{}: {} ({})", error.error_code, error.message, error.cause))
     }
-}
-
-/// Percent-encodes all but what is plain in a path and in a form.
-fn percent(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
-                out.push(char::from(byte));
-            }
-            _ => write!(out, "%{byte:02X}").expect("a string takes all text"),
-        }
-    }
-    out
 }

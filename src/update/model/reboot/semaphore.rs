@@ -150,21 +150,8 @@ pub fn key(group: &str) -> String {
     const ROOT: &str = "/coreos.com/updateengine/rebootlock";
     match group {
         "" => format!("{ROOT}/semaphore"),
-        group => format!("{ROOT}/groups/{}/semaphore", escape(group)),
+        group => format!("{ROOT}/groups/{}/semaphore", proa_base::percent::go_query(group)),
     }
-}
-
-/// Source: Go, `url.QueryEscape`, which locksmith applies to the group.
-fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(char::from(byte)),
-            b' ' => out.push('+'),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
 }
 
 #[cfg(test)]
