@@ -15,4 +15,4 @@ pub use hosts::{LOOPBACK, in_hosts, is_localhost};
 pub use message::{Answer, BadName, is_name, read_answer, write_query};
 pub use reach::sort;
 pub use record::{Record, Srv, order};
-pub use resolv_conf::{ResolvConf, Server};
+pub use resolv_conf::{Environment, ResolvConf, Server};

@@ -8,7 +8,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-use proa_base::dns::{Answer, Record, ResolvConf, Server, is_name, read_answer, write_query};
+use proa_base::dns::{Answer, Environment, Record, ResolvConf, Server, is_name, read_answer, write_query};
+use proa_base::text::decode_any;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -80,7 +81,13 @@ impl From<LookupError> for io::Error {
 
 /// How this machine asks. Without the file this machine is asked, as everywhere.
 pub(crate) fn conf() -> ResolvConf {
-    ResolvConf::parse(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default())
+    let read = |path| std::fs::read(path).map(|bytes| decode_any(&bytes)).unwrap_or_default();
+    let environment = Environment {
+        host_name: read("/proc/sys/kernel/hostname").trim().to_owned(),
+        local_domain: std::env::var("LOCALDOMAIN").ok(),
+        options: std::env::var("RES_OPTIONS").unwrap_or_default(),
+    };
+    ResolvConf::with_environment(&read(RESOLV_CONF), &environment)
 }
 
 /// A server's port, or that of anything else that is written like one; `None` if there is no

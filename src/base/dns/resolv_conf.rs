@@ -9,8 +9,6 @@ const MAX_SERVERS: usize = 3;
 const MAX_DOTS: usize = 15;
 const MAX_TIMEOUT_S: u64 = 30;
 const MAX_ATTEMPTS: usize = 5;
-/// More were the limit before glibc 2.26; a longer list only makes a wrong name slow.
-const MAX_SEARCH: usize = 6;
 
 /// One who is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,32 +52,55 @@ pub struct ResolvConf {
     pub attempts: usize,
     /// Whether it is asked by TCP only.
     pub uses_tcp: bool,
+    /// Whether a name without a dot is also looked up as a top-level domain; see `no-tld-query`.
+    pub queries_tld: bool,
+}
+
+/// The inputs of the resolver other than the file.
+#[derive(Clone, Debug, Default)]
+pub struct Environment {
+    /// The host name. Its domain is the default search list.
+    pub host_name: String,
+    /// `LOCALDOMAIN`: a search list that replaces the file's.
+    pub local_domain: Option<String>,
+    /// `RES_OPTIONS`: options that amend the file's.
+    pub options: String,
 }
 
 impl ResolvConf {
-    /// Reads the file's text; what it does not say, and what is not understood, is
-    /// as if there were no file: this machine is asked.
+    /// Parses the file as [`Self::with_environment`] does, on a host without a domain.
     pub fn parse(text: &str) -> Self {
+        Self::with_environment(text, &Environment::default())
+    }
+
+    /// Parses the file's text and ignores what it does not understand. The default name server
+    /// is this machine.
+    pub fn with_environment(text: &str, environment: &Environment) -> Self {
         let mut conf = Self {
             servers: Vec::new(),
-            search: Vec::new(),
+            search: environment.host_name.split_once('.').iter().map(|(_, domain)| bare(domain)).collect(),
             dots: 1,
             timeout: Duration::from_secs(5),
             attempts: 2,
             uses_tcp: false,
+            queries_tld: true,
         };
         for line in text.lines() {
-            let mut words = line.split_whitespace();
+            let mut words = line.split_whitespace().peekable();
             match words.next() {
                 Some("nameserver") if conf.servers.len() < MAX_SERVERS => {
                     conf.servers.extend(words.next().and_then(Server::parse));
                 }
-                Some("domain") => conf.search = words.take(1).map(bare).collect(),
-                Some("search") => conf.search = words.take(MAX_SEARCH).map(bare).collect(),
+                Some("domain") if words.peek().is_some() => conf.search = words.take(1).map(bare).collect(),
+                Some("search") if words.peek().is_some() => conf.search = words.map(bare).collect(),
                 Some("options") => words.for_each(|word| conf.option(word)),
                 Some(_) | None => {}
             }
         }
+        if let Some(domains) = &environment.local_domain {
+            conf.search = domains.split_whitespace().map(bare).collect();
+        }
+        environment.options.split_whitespace().for_each(|word| conf.option(word));
         conf.search.retain(|domain| !domain.is_empty());
         if conf.servers.is_empty() {
             conf.servers =
@@ -98,6 +119,7 @@ impl ResolvConf {
             }
             Some(("attempts", text)) => self.attempts = count(text).unwrap_or(2).clamp(1, MAX_ATTEMPTS),
             None if matches!(word, "use-vc" | "usevc" | "tcp") => self.uses_tcp = true,
+            None if word == "no-tld-query" => self.queries_tld = false,
             Some(_) | None => {}
         }
     }
@@ -111,6 +133,9 @@ impl ResolvConf {
         let as_is = std::iter::once(name.to_owned());
         match name.matches('.').count() >= self.dots {
             true => as_is.chain(searched).collect(),
+            false if !self.queries_tld && !name.contains('.') && !self.search.is_empty() => {
+                searched.collect()
+            }
             false => searched.chain(as_is).collect(),
         }
     }
@@ -144,6 +169,32 @@ mod tests {
         assert_eq!(conf.servers, servers(&["10.0.0.1", "fd00::1", "10.0.0.2"]));
         assert_eq!(conf.search, ["example.com", "lan"]);
         assert_eq!((conf.dots, conf.timeout.as_secs(), conf.attempts, conf.uses_tcp), (15, 1, 5, true));
+    }
+
+    #[test]
+    fn the_search_list_follows_resolv_conf_5() {
+        // File, host name, LOCALDOMAIN, RES_OPTIONS; the names that are tried for `x`.
+        #[rustfmt::skip]
+        let rows = [
+            ("",                     "m1",           None,        "",             "x"),
+            ("",                     "m1.corp.test", None,        "",             "x.corp.test x"),
+            ("search\ndomain",       "m1.corp.test", None,        "",             "x.corp.test x"),
+            ("search .",             "m1.corp.test", None,        "",             "x"),
+            ("search a\ndomain b",   "m1.corp.test", None,        "",             "x.b x"),
+            ("search a b c d e f g", "m1",           None,        "",             "x.a x.b x.c x.d x.e x.f x.g x"),
+            ("search a",             "m1.corp.test", Some("b c"), "",             "x.b x.c x"),
+            ("search a",             "m1",           None,        "ndots:0",      "x x.a"),
+            ("search a",             "m1",           None,        "no-tld-query", "x.a"),
+        ];
+        for (text, host_name, local_domain, options, want) in rows {
+            let environment = Environment {
+                host_name: host_name.to_owned(),
+                local_domain: local_domain.map(str::to_owned),
+                options: options.to_owned(),
+            };
+            let names = ResolvConf::with_environment(text, &environment).names("x");
+            assert_eq!(names.join(" "), want, "{text:?} in {environment:?}");
+        }
     }
 
     #[test]
