@@ -15,8 +15,6 @@
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod median;
-#[path = "../update_support/mod.rs"]
-mod update_support;
 
 use std::{
     fs,
@@ -26,7 +24,7 @@ use std::{
 };
 
 use median::median;
-use update_support::{Machine, Publisher, Release, Server, Wish, system};
+use proa_test_support::updater::{Machine, Publisher, Release, Server, Wish, system};
 
 const MIB: u64 = 1 << 20;
 const SYSTEM_BYTES: u64 = 160 * MIB;

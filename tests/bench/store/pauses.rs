@@ -5,7 +5,7 @@
 //! due, and its latency counts from there, so that a pause is met by every request
 //! that fell into it.
 
-#[path = "../../churn/mod.rs"]
+#[path = "../../support/churn.rs"]
 mod churn;
 #[allow(dead_code, reason = "each benchmark uses a part of what they share")]
 mod server;

@@ -2,7 +2,7 @@
 //!
 //! A name of etcd's is there only where the meaning is the same; what has no
 //! counterpart here (bbolt, Go's runtime) is left out, each with its reason in
-//! `tests/etcd_metrics.rs`.
+//! `tests/store/metrics.rs`.
 //!
 //! Source: etcd 3.5, "Metrics"; the texts after `HELP` are our own.
 

@@ -1,0 +1,9 @@
+//! The manual, the help texts, the binary and the source tree, checked against each other.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+mod binary;
+mod help;
+mod manual;
+mod pages;
+mod tidy;

@@ -1,0 +1,10 @@
+//! fleetd and fleetctl with a real store and, where a test needs it, systemd.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+mod bad_input;
+mod cluster;
+mod original;
+mod quadlet;
+mod reboot_units;
+mod sequences;

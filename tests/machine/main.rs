@@ -1,0 +1,24 @@
+//! Machines of the built image, in QEMU or in namespaces.
+//!
+//! `PROA_IMAGE_DIR` is the directory of the image (default: `build`). Run these tests with
+//! `--test-threads=1`: an emulated machine needs a CPU. The ignored ones belong to `make prove`.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+mod cluster;
+mod containers;
+mod containers_power;
+mod copied_disk;
+mod install;
+mod keys;
+mod listeners;
+mod manual_typed;
+mod networks;
+mod release_typed;
+mod unit_bench;
+mod unit_files;
+mod unit_folder;
+mod update_cluster;
+mod update_itself;
+mod update_machines;
+mod update_power;

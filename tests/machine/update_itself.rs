@@ -1,0 +1,124 @@
+//! Machines that are not as their updater would like them take an update all the same: one with
+//! an earlier release of Proa, and one whose clock is years off.
+//!
+//! `PROA_IMAGE_DIR` names the folder of the image (build), `PROA_RELEASED` one with an earlier
+//! image and the keys that its machines trust.
+
+use std::{
+    env,
+    fs::{self, File},
+    path::PathBuf,
+    time::SystemTime,
+};
+
+use proa_qemu::{Accel, Image};
+use proa_test_support::console::{Machine, UEFI, card, stick};
+use proa_test_support::own_update;
+use proa_test_support::own_update::update;
+use proa_test_support::pki::Ca;
+use proa_test_support::prerequisites::{has_image, image_dir, missing};
+use proa_test_support::publisher::{HOST, Publisher};
+use proa_test_support::time_server;
+
+/// How large a disk is, of which the image takes a third.
+const DISK_BYTES: u64 = 3 << 30;
+
+/// Writes a line each time it starts.
+const UNIT: &str = "[Service]\\nExecStart=/bin/sh -c 'echo started >>/var/lib/starts; exec sleep 1000000'\\n";
+
+/// Data and units are there after the update, and after the way back.
+#[test]
+#[ignore = "long: make prove"]
+fn a_machine_of_an_earlier_release_keeps_what_it_has() {
+    if !has_image() {
+        return;
+    }
+    let Some(released) = env::var_os("PROA_RELEASED").map(PathBuf::from) else {
+        let _ = missing("PROA_RELEASED, the directory of an earlier image with its keys");
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let image = Image::open(&released).unwrap_or_else(|error| panic!("{error}"));
+    let accel = Accel::find(&image, dir.path()).unwrap();
+    let disk = stick(&image, dir.path(), "proa.autologin etcd.discovery=lan://kept?size=1\n");
+    File::options().write(true).open(&disk).unwrap().set_len(DISK_BYTES).unwrap();
+    let mut machine = Machine::start(accel, &[&disk], &disk, &[]);
+
+    machine.run("until etcdctl put first 1; do sleep 1; done");
+    machine.run("for i in $(seq 20); do etcdctl put data/$i \"$(head -c 3000 /dev/urandom | base64 -w 0)\"; done; etcdctl del data/7");
+    machine.run(&format!("printf \"{UNIT}\" >/tmp/starts.service"));
+    let (printed, status) = machine.run("until fleetctl start /tmp/starts.service; do sleep 1; done");
+    assert_eq!(status, 0, "{printed}");
+    let state = "cat /etc/machine-id; etcdctl get --prefix data/ | sha256sum; etcdctl member list";
+    let before = machine.run(state).0;
+    assert!(before.contains("started"), "{before}");
+    // What fleetctl says may be from before a restart.
+    let has_started = |times: u8| {
+        format!(
+            "until [ \"$(wc -l </var/lib/starts)\" = {times} ]; do sleep 1; done; \
+             until fleetctl list-units --no-legend | grep 'starts.service.*active.*running'; do sleep 1; done; \
+             until etcdctl get first --print-value-only; do sleep 1; done"
+        )
+    };
+    machine.run(&has_started(1));
+
+    let publisher = Publisher::start(dir.path()).sign_with(&released.join("keys"));
+    publisher.publish(&image_dir(), own_update::NEXT, None);
+    update(&mut machine, &publisher, "");
+    machine.run(&has_started(2));
+    assert_eq!(machine.run(state).0, before);
+
+    // What the new release wrote, the old one reads.
+    machine.run("etcdctl put first 2");
+    let (printed, status) = machine.run("update_engine_client -rollback");
+    assert_eq!(status, 0, "{printed}");
+    machine.restart("systemctl reboot");
+    let value = machine.run(&has_started(3)).0;
+    assert!(value.ends_with("\n2"), "{value}");
+    assert_eq!(machine.run(state).0, before);
+    let (slots, _) = machine.run("slotctl show");
+    assert!(slots.lines().any(|row| row.starts_with("A ") && row.contains("running")), "{slots}");
+}
+
+/// In 2001 no certificate of today is good yet.
+#[test]
+#[ignore = "long: make prove"]
+fn a_clock_of_2001_keeps_no_update_by_https_away() {
+    if !has_image() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let image = Image::open(&image_dir()).unwrap_or_else(|error| panic!("{error}"));
+    let accel = Accel::find(&image, dir.path()).unwrap();
+    let (here, there) = (dir.path().join("server"), dir.path().join("machine"));
+    let words = format!(
+        "proa.autologin etcd.discovery=lan://late?size=1 proa.ntp={} ip=eth0:dhcp ip=10.9.0.5:::24::eth1:off\n",
+        time_server::ADDRESS
+    );
+    let disk = stick(&image, dir.path(), &words);
+    File::options().write(true).open(&disk).unwrap().set_len(DISK_BYTES).unwrap();
+    time_server::start(&here, &there);
+    let ca = Ca::new(dir.path(), "ca");
+    let files = ca.sign_hosts(&[HOST, "127.0.0.1"], "server", 1);
+    let publisher = Publisher::start_tls(dir.path(), [&files.certificate, &files.key], &ca.path());
+    publisher.publish(&image_dir(), own_update::NEXT, None);
+
+    let cable = card(1, "52:54:00:99:00:01", &there, &here);
+    let cards = ["-netdev", "user,id=net0", "-device", "virtio-net-pci,netdev=net0,romfile="];
+    let clock = ["-rtc", "base=2001-01-01T00:00:00", "-bios", UEFI];
+    let more: Vec<&str> = cards.into_iter().chain(cable.iter().map(String::as_str)).chain(clock).collect();
+    let mut machine = Machine::with(accel, &[&disk], &disk, &[], &more);
+    let said = machine.hear("init: ready ");
+    machine.log_in();
+    assert!(said.contains("2001"), "{said}");
+    let pem = fs::read_to_string(ca.path()).unwrap().replace('\n', "\\n");
+    machine.run(&format!("printf -- '{pem}' >/var/lib/proa/ca.pem"));
+    machine.run("until [ -e /run/systemd/timesync/synchronized ]; do sleep 1; done");
+    update(&mut machine, &publisher, "CA_FILE=/var/lib/proa/ca.pem\\n");
+
+    machine.run("until [ -e /run/systemd/timesync/synchronized ]; do sleep 1; done");
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    assert!(now.abs_diff(machine.run("date -u +%s").0.parse().unwrap()) < 60, "the clock is right");
+    let (printed, status) = machine.run("until etcdctl put a b; do sleep 1; done");
+    assert_eq!(status, 0, "{printed}");
+}

@@ -1,0 +1,33 @@
+//! Shared code of the integration tests: servers and machines as processes, their clients, and
+//! the checks for prerequisites such as root.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(missing_docs, reason = "only the tests of this workspace use these items")]
+
+pub mod churn;
+pub mod console;
+pub mod dns;
+pub mod etcd;
+pub mod fleet;
+pub mod forgetful_disk;
+pub mod guarded_store;
+pub mod http;
+pub mod http_proxy;
+pub mod machines;
+pub mod message_bus;
+pub mod namespaces;
+pub mod omahad;
+pub mod own_update;
+pub mod page;
+pub mod pki;
+pub mod place;
+pub mod prerequisites;
+pub mod process;
+pub mod publisher;
+pub mod requests;
+pub mod sockets;
+pub mod stand_in;
+pub mod time_server;
+pub mod typed;
+pub mod updater;
+pub mod userland;

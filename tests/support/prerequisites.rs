@@ -1,0 +1,128 @@
+//! Prerequisites of tests: root, namespaces and the built image.
+//!
+//! Each function returns whether the calling process should run the body of the test, so a test
+//! starts with `if !as_root() { return; }`. A missing prerequisite fails the test when `CI` is set.
+//! Elsewhere the test is reported as skipped, on the terminal and in the file `PROA_SKIPPED`.
+
+use std::env;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+/// Set in the child process that runs a single test with more privileges.
+const CHILD: &str = "PROA_TEST_CHILD";
+/// New network and mount namespaces.
+const UNSHARE: [&str; 3] = ["unshare", "--net", "--mount"];
+const SUDO: [&str; 2] = ["sudo", "--non-interactive"];
+
+/// The directory of the image under test.
+pub fn image_dir() -> PathBuf {
+    env::var_os("PROA_IMAGE_DIR").map_or_else(|| "build".into(), PathBuf::from)
+}
+
+/// Requires the built image.
+#[must_use]
+pub fn has_image() -> bool {
+    let dir = image_dir();
+    dir.join("proa.img").exists() || missing(&format!("an image in {}; run `make image`", dir.display()))
+}
+
+/// Requires the host's root user, for control groups and loop devices. Any other user runs the
+/// test again through sudo.
+#[must_use]
+pub fn as_root() -> bool {
+    is_root() || run_again(&[SUDO.to_vec()], "root or sudo without a password prompt")
+}
+
+/// Runs the test again as root of new network and mount namespaces, in a user namespace or
+/// through sudo if necessary. Loopback is down there.
+#[must_use]
+pub fn in_namespaces() -> bool {
+    let user_namespace = [&UNSHARE[..], &["--user", "--map-root-user"]].concat();
+    let launchers = [UNSHARE.to_vec(), user_namespace, [&SUDO[..], &UNSHARE].concat()];
+    run_again(&launchers, "root, a user namespace or sudo without a password prompt")
+}
+
+/// Like [`in_namespaces`], with loopback up: for tests that mount file systems of their own.
+#[must_use]
+pub fn may_mount() -> bool {
+    let is_inside = in_namespaces();
+    if is_inside {
+        crate::namespaces::run("ip link set lo up");
+    }
+    is_inside
+}
+
+/// Like [`in_namespaces`], but as the host's root user.
+#[must_use]
+pub fn as_root_in_namespaces() -> bool {
+    let launchers = [UNSHARE.to_vec(), [&SUDO[..], &UNSHARE].concat()];
+    run_again(&launchers, "root or sudo without a password prompt, and network namespaces")
+}
+
+/// Reports that the current test cannot run without `what`. Always returns `false`.
+///
+/// # Panics
+/// In CI, where every test must run.
+#[must_use]
+pub fn missing(what: &str) -> bool {
+    let test = test_name();
+    assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "{test} requires {what}");
+    let line = format!("SKIPPED {test}: requires {what}\n");
+    // The test harness would capture `eprintln!`, and hide it because the test passes.
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
+    if let Some(path) = env::var_os("PROA_SKIPPED") {
+        File::options().create(true).append(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+    }
+    false
+}
+
+/// The test harness names each thread after its test.
+fn test_name() -> String {
+    std::thread::current().name().expect("called from the test's own thread").to_owned()
+}
+
+fn is_root() -> bool {
+    fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0)
+}
+
+/// Runs the current test in a child process, under the first of `launchers` that works on this
+/// host, and fails if that does. Returns `true` only in the child.
+fn run_again(launchers: &[Vec<&str>], requirement: &str) -> bool {
+    if env::var_os(CHILD).is_some() {
+        return true;
+    }
+    let command = |launcher: &[&str]| {
+        let mut command = Command::new(launcher[0]);
+        command.args(&launcher[1..]).stdin(Stdio::null());
+        command
+    };
+    let works =
+        |launcher: &&Vec<&str>| command(launcher).arg("true").output().is_ok_and(|ran| ran.status.success());
+    let Some(launcher) = launchers.iter().find(works) else { return missing(requirement) };
+    let output = command(launcher)
+        .arg("env")
+        .args(child_environment())
+        .arg(env::current_exe().unwrap())
+        .args(["--exact", &test_name(), "--include-ignored", "--nocapture"])
+        .output()
+        .unwrap();
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && out.contains(" 1 passed;"), "{out}\n{err}");
+    print!("{out}{err}");
+    false
+}
+
+/// Arguments for env(1) that restore what sudo removes.
+fn child_environment() -> Vec<OsString> {
+    let mut path = env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/sbin:/sbin");
+    let is_kept =
+        |name: &str| name.starts_with("PROA_") || ["CI", "RUST_BACKTRACE", "TMPDIR"].contains(&name);
+    let kept = env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept));
+    let assignment = |(name, value): (OsString, OsString)| [name, value].join("=".as_ref());
+    kept.chain([("PATH".into(), path), (CHILD.into(), "1".into())]).map(assignment).collect()
+}
