@@ -13,7 +13,8 @@ cd "$(dirname "$0")/.."
 
 source_tar=/usr/src/linux-source-6.12.tar.xz
 key=$({
-    dpkg-query -W -f '${Version}\n' linux-source-6.12
+    # The source is installed only where the kernel is built.
+    dpkg-query -W -f '${Version}\n' linux-source-6.12 2>/dev/null || echo none
     gcc --version | head -n 1
     cat buildroot/kernel.fragment buildroot/kernel.sh
 } | content_key)
