@@ -3,7 +3,7 @@
 use proa_etcd_client::Client;
 use proa_etcd_client::api::etcdserverpb as pb;
 use proa_test_support::etcd;
-use proa_test_support::etcd::{Cluster, runtime};
+use proa_test_support::etcd::{Cluster, runtime, wait_for};
 
 /// Clients of one member each.
 fn clients(cluster: &Cluster) -> Vec<Client> {
@@ -50,4 +50,29 @@ fn those_that_end_first_are_listed_first() {
     }
     let listed = runtime.block_on(client.lease_leases(pb::LeaseLeasesRequest {})).unwrap().leases;
     assert_eq!(listed.iter().map(|lease| lease.id).collect::<Vec<_>>(), want);
+}
+
+#[test]
+fn a_lease_granted_again_under_its_id_has_its_whole_time() {
+    const TTL: i64 = 600;
+    let cluster = Cluster::start(3, &[]);
+    let (runtime, clients) = (runtime(), clients(&cluster));
+    let grant =
+        |client: &Client, id| runtime.block_on(client.lease_grant(pb::LeaseGrantRequest { ttl: TTL, id }));
+    let left = |id| {
+        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+        runtime.block_on(clients[0].lease_time_to_live(request)).unwrap().ttl
+    };
+    // Two of the three members are followers.
+    for (id, client) in (1..).zip(&clients) {
+        grant(client, id).unwrap();
+    }
+    wait_for("the leases to age", || (left(3) <= TTL - 5).then_some(()));
+    for (id, client) in (1..).zip(&clients) {
+        let granted = std::time::Instant::now();
+        runtime.block_on(client.lease_revoke(pb::LeaseRevokeRequest { id })).unwrap();
+        grant(client, id).unwrap();
+        let (left, age) = (left(id), granted.elapsed().as_secs() as i64);
+        assert!(left >= TTL - age - 1, "lease {id} has {left} s left {age} s after it was granted");
+    }
 }

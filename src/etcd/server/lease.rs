@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proa_etcd_store::Grant;
+
 /// A point in time: milliseconds of a clock that never goes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);
@@ -21,7 +23,7 @@ pub fn least_ttl_s(election_ms: u64) -> i64 {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Deadline {
-    granted_s: i64,
+    grant: Grant,
     ends: Millis,
 }
 
@@ -43,11 +45,11 @@ pub struct TimeToLive {
 impl Deadlines {
     /// Takes over as the leader: every lease gets its time, and the length of
     /// an election on top, during which nobody could renew it.
-    pub fn take_over(&mut self, now: Millis, leases: &[(i64, i64)], election: Duration) {
+    pub fn take_over(&mut self, now: Millis, leases: &[Grant], election: Duration) {
         self.leases.clear();
         let start = Millis(now.0 + millis(election));
-        for (id, granted_s) in leases {
-            self.leases.insert(*id, deadline(start, *granted_s));
+        for grant in leases {
+            self.leases.insert(grant.id, deadline(start, *grant));
         }
     }
 
@@ -57,18 +59,18 @@ impl Deadlines {
     }
 
     /// Matches what the store holds: new leases begin now, revoked ones go.
-    pub fn reconcile(&mut self, now: Millis, leases: &[(i64, i64)]) {
+    pub fn reconcile(&mut self, now: Millis, leases: &[Grant]) {
         let mut known = std::mem::take(&mut self.leases);
-        for (id, granted_s) in leases {
-            let kept = known.remove(id).filter(|kept| kept.granted_s == *granted_s);
-            self.leases.insert(*id, kept.unwrap_or_else(|| deadline(now, *granted_s)));
+        for grant in leases {
+            let kept = known.remove(&grant.id).filter(|kept| kept.grant == *grant);
+            self.leases.insert(grant.id, kept.unwrap_or_else(|| deadline(now, *grant)));
         }
     }
 
     /// Adds a lease that was just granted. One of the same id that is known here
     /// is an earlier one, revoked a moment ago.
-    pub fn begin(&mut self, now: Millis, id: i64, granted_s: i64) {
-        self.leases.insert(id, deadline(now, granted_s));
+    pub fn begin(&mut self, now: Millis, grant: Grant) {
+        self.leases.insert(grant.id, deadline(now, grant));
     }
 
     /// Gives a lease its whole time again and returns that, in seconds; `None`
@@ -78,8 +80,8 @@ impl Deadlines {
     /// still on the way: two owners could believe in it.
     pub fn renew(&mut self, now: Millis, id: i64) -> Option<i64> {
         let lease = self.leases.get_mut(&id).filter(|lease| lease.ends > now)?;
-        *lease = deadline(now, lease.granted_s);
-        Some(lease.granted_s)
+        *lease = deadline(now, lease.grant);
+        Some(lease.grant.ttl_s)
     }
 
     /// How long a lease has.
@@ -87,7 +89,7 @@ impl Deadlines {
         let lease = self.leases.get(&id)?;
         let left_ms = lease.ends.0.saturating_sub(now.0);
         Some(TimeToLive {
-            granted_s: lease.granted_s,
+            granted_s: lease.grant.ttl_s,
             left_s: i64::try_from(left_ms / 1000).unwrap_or(i64::MAX),
         })
     }
@@ -102,16 +104,11 @@ impl Deadlines {
     pub fn ended(&self, now: Millis, limit: usize) -> Vec<i64> {
         self.leases.iter().filter(|(_, lease)| lease.ends <= now).map(|(id, _)| *id).take(limit).collect()
     }
-
-    /// Forgets leases that were revoked.
-    pub fn forget(&mut self, ids: &[i64]) {
-        self.leases.retain(|id, _| !ids.contains(id));
-    }
 }
 
-fn deadline(start: Millis, granted_s: i64) -> Deadline {
-    let granted_ms = u64::try_from(granted_s).unwrap_or(0).saturating_mul(1000);
-    Deadline { granted_s, ends: Millis(start.0.saturating_add(granted_ms)) }
+fn deadline(start: Millis, grant: Grant) -> Deadline {
+    let granted_ms = u64::try_from(grant.ttl_s).unwrap_or(0).saturating_mul(1000);
+    Deadline { grant, ends: Millis(start.0.saturating_add(granted_ms)) }
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -123,11 +120,24 @@ fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
+    fn grant(id: i64, ttl_s: i64) -> Grant {
+        Grant { id, ttl_s, generation: 1 }
+    }
+
+    #[test]
+    fn a_lease_granted_again_through_another_member_has_its_whole_time() {
+        let mut deadlines = Deadlines::default();
+        deadlines.reconcile(Millis(0), &[grant(7, 10)]);
+        deadlines.reconcile(Millis(9_000), &[Grant { generation: 2, ..grant(7, 10) }]);
+        assert_eq!(deadlines.ended(Millis(18_999), 10), Vec::<i64>::new());
+        assert_eq!(deadlines.ended(Millis(19_000), 10), [7]);
+    }
+
     #[test]
     fn a_lease_granted_again_has_its_whole_time() {
         let mut deadlines = Deadlines::default();
-        deadlines.begin(Millis(0), 7, 10);
-        deadlines.begin(Millis(9_000), 7, 10);
+        deadlines.begin(Millis(0), grant(7, 10));
+        deadlines.begin(Millis(9_000), grant(7, 10));
         assert_eq!(deadlines.ended(Millis(10_000), 10), Vec::<i64>::new());
         assert_eq!(deadlines.ended(Millis(19_000), 10), [7]);
     }
@@ -136,7 +146,7 @@ mod tests {
     fn those_that_end_first_stand_in_front_and_unknown_ones_last() {
         let mut deadlines = Deadlines::default();
         for (now, id, granted_s) in [(0, 1, 60), (1, 2, 30), (2, 3, 30), (3, 4, 10)] {
-            deadlines.begin(Millis(now), id, granted_s);
+            deadlines.begin(Millis(now), grant(id, granted_s));
         }
         let mut ids = [9, 1, 2, 3, 4, 8];
         deadlines.sort(&mut ids);
@@ -153,20 +163,20 @@ mod tests {
     #[test]
     fn a_renewed_lease_lives_on_and_an_ended_one_stays_dead() {
         let mut deadlines = Deadlines::default();
-        deadlines.begin(Millis(0), 7, 10);
+        deadlines.begin(Millis(0), grant(7, 10));
         assert_eq!(deadlines.renew(Millis(9_999), 7), Some(10));
         assert_eq!(deadlines.ended(Millis(19_998), 9), Vec::<i64>::new());
         assert_eq!(deadlines.time_to_live(Millis(9_999), 7), Some(TimeToLive { granted_s: 10, left_s: 10 }));
         assert_eq!(deadlines.ended(Millis(19_999), 9), [7]);
         assert_eq!(deadlines.renew(Millis(19_999), 7), None);
-        deadlines.forget(&[7]);
+        deadlines.reconcile(Millis(20_000), &[]);
         assert_eq!(deadlines.time_to_live(Millis(20_000), 7), None);
     }
 
     #[test]
     fn a_new_leader_gives_all_their_time_and_an_election() {
         let mut deadlines = Deadlines::default();
-        deadlines.take_over(Millis(5_000), &[(1, 10), (2, 1)], Duration::from_secs(1));
+        deadlines.take_over(Millis(5_000), &[grant(1, 10), grant(2, 1)], Duration::from_secs(1));
         assert_eq!(deadlines.ended(Millis(6_999), 9), Vec::<i64>::new());
         assert_eq!(deadlines.ended(Millis(7_000), 9), [2]);
         assert_eq!(deadlines.ended(Millis(16_000), 1), [1]);
@@ -175,9 +185,9 @@ mod tests {
     #[test]
     fn the_store_decides_which_leases_there_are() {
         let mut deadlines = Deadlines::default();
-        deadlines.begin(Millis(0), 1, 10);
-        deadlines.begin(Millis(0), 2, 10);
-        deadlines.reconcile(Millis(4_000), &[(2, 10), (3, 10)]);
+        deadlines.begin(Millis(0), grant(1, 10));
+        deadlines.begin(Millis(0), grant(2, 10));
+        deadlines.reconcile(Millis(4_000), &[grant(2, 10), grant(3, 10)]);
         assert_eq!(deadlines.time_to_live(Millis(4_000), 1), None);
         assert_eq!(deadlines.time_to_live(Millis(4_000), 2).unwrap().left_s, 6);
         assert_eq!(deadlines.time_to_live(Millis(4_000), 3).unwrap().left_s, 10);

@@ -84,11 +84,11 @@ impl Lessor {
     }
 
     /// Notes a lease that was just granted through this member.
-    pub fn begin(&self, id: i64, granted_s: i64) {
+    pub fn begin(&self, id: i64) {
         let now = self.now();
         let mut state = self.state();
-        if state.leads_in_term.is_some() {
-            state.deadlines.begin(now, id, granted_s);
+        if let Some(grant) = self.node.lease(id).filter(|_| state.leads_in_term.is_some()) {
+            state.deadlines.begin(now, grant);
         }
     }
 
@@ -111,7 +111,7 @@ impl Lessor {
                 0 => self.node.linearizable().await?,
                 _ => tokio::time::sleep(LAG_POLL).await,
             }
-            if !self.node.has_lease(id) {
+            if self.node.lease(id).is_none() {
                 break;
             }
         }
@@ -149,9 +149,8 @@ impl Lessor {
                 return;
             }
             status.borrow_and_update();
-            let ended = self.follow_status();
-            if !ended.is_empty() {
-                self.revoke(ended).await;
+            if !self.follow_status().is_empty() {
+                self.revoke_expired().await;
             }
             // Under load the status changes all the time.
             tokio::time::sleep(TICK).await;
@@ -181,24 +180,34 @@ impl Lessor {
         state.deadlines.ended(now, MAX_REVOKED)
     }
 
-    async fn revoke(&self, ids: Vec<i64>) {
+    async fn revoke_expired(&self) {
         let term = self.state().leads_in_term;
         // A leader that was stopped for a while may have been replaced, and
         // the new one may have renewed these leases: only the majority knows.
         if self.node.linearizable().await.is_err() {
             return;
         }
-        self.follow_status();
-        if term.is_none() || self.state().leads_in_term != term {
+        // Chosen only now: a client may have revoked a lease and granted its id again meanwhile.
+        self.reconcile();
+        let ids = self.follow_status();
+        if ids.is_empty() || self.state().leads_in_term != term {
             return;
         }
         let command = Command { op: Some(Op::LeaseRevoke(LeaseRevoke { ids: ids.clone() })) };
         match self.node.propose_as_member(command).await {
             Ok(_) | Err(EtcdError::LeaseNotFound) => {
                 SERVICE.leases_expired.fetch_add(ids.len() as u64, Relaxed);
-                self.state().deadlines.forget(&ids);
+                self.reconcile();
             }
             Err(error) => tracing::warn!("{} ended leases stay for now: {error}", ids.len()),
+        }
+    }
+
+    /// Updates the deadlines from the applied state, which may be ahead of the published status.
+    fn reconcile(&self) {
+        let mut state = self.state();
+        if state.leads_in_term.is_some() {
+            state.deadlines.reconcile(self.now(), &self.node.leases());
         }
     }
 

@@ -12,6 +12,33 @@ use proa_etcd_api::etcdserverpb::{
     LeaseRevokeResponse,
 };
 use proa_etcd_api::mvccpb::Event;
+use std::collections::BTreeMap;
+
+/// A lease as its expiry timer needs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The lease's id. Clients may reuse it after the lease has ended.
+    pub id: i64,
+    /// The granted time to live, in seconds.
+    pub ttl_s: i64,
+    /// Distinguishes leases that had the same id. Only meaningful within one [`Machine`] value.
+    pub generation: u64,
+}
+
+/// The generations of the leases granted since the machine was loaded; older leases have 0.
+///
+/// They are neither stored nor replicated, so they take no part in comparing machines.
+#[derive(Clone, Debug, Default, Eq)]
+pub(crate) struct Generations {
+    last: u64,
+    by_id: BTreeMap<i64, u64>,
+}
+
+impl PartialEq for Generations {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
 
 impl Machine {
     /// Every lease, by id.
@@ -22,6 +49,12 @@ impl Machine {
     /// One lease.
     pub fn lease(&self, id: i64) -> Option<LeaseRecord> {
         self.leases.get(&id).copied()
+    }
+
+    /// The current grant of a lease.
+    pub fn grant_of(&self, id: i64) -> Option<Grant> {
+        let generation = self.generations.by_id.get(&id).copied().unwrap_or(0);
+        Some(Grant { id, ttl_s: self.leases.get(&id)?.granted_ttl, generation })
     }
 
     pub(crate) fn grant(
@@ -40,6 +73,8 @@ impl Machine {
             return Err(EtcdError::LeaseExists);
         }
         self.set_lease(writes, id, LeaseRecord { granted_ttl: ttl, remaining_ttl: 0 });
+        self.generations.last += 1;
+        self.generations.by_id.insert(id, self.generations.last);
         let header = range::header(self.head.revision);
         Ok(Reply::LeaseGrant(LeaseGrantResponse { header, id, ttl, error: String::new() }))
     }
@@ -58,6 +93,7 @@ impl Machine {
                 continue;
             }
             found = true;
+            self.generations.by_id.remove(&id);
             writes.delete(keys::lease(id));
             let attached = lease_keys(&Overlay { base: view, writes }, id);
             self.write(view, writes, events, |revision| {

@@ -48,7 +48,7 @@ pub use check::{
 pub use hash::hash_kv;
 pub use history::{History, Wants, events};
 pub use keys::{RAFT_PREFIX, VERSION_SUFFIX_BYTES};
-pub use leases::lease_keys;
+pub use leases::{Grant, lease_keys};
 pub use machine::{Corrupt, Machine, Outcome, Reply};
 pub use members::{members, record_member};
 pub use range::range;

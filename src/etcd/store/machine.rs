@@ -4,6 +4,7 @@ use crate::alarms::Raiser;
 use crate::auth::{AuthState, authorise, needs};
 use crate::check;
 use crate::keys;
+use crate::leases::Generations;
 use crate::range;
 use crate::record::{Head, LeaseRecord};
 use crate::revision::Revision;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 pub struct Machine {
     pub(crate) head: Head,
     pub(crate) leases: BTreeMap<i64, LeaseRecord>,
+    pub(crate) generations: Generations,
     pub(crate) alarms: BTreeMap<(u64, i32), Raiser>,
     pub(crate) auth: Arc<AuthState>,
     v2: v2::Head,
@@ -122,7 +124,8 @@ impl Machine {
         }
         let auth = Arc::new(AuthState::load(view)?);
         let (v2, v2_asks_users) = (v2::head(view)?, v2::asks_users(view));
-        Ok(Self { head, leases, alarms, auth, v2, v2_asks_users, with_previous: true })
+        let generations = Generations::default();
+        Ok(Self { head, leases, generations, alarms, auth, v2, v2_asks_users, with_previous: true })
     }
 
     /// Whether events tell what was there before, as at first they do. Large

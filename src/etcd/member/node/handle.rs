@@ -260,15 +260,15 @@ impl Node {
         let _ = self.shared.v2_sink.set(sink);
     }
 
-    /// Leases of the applied state: id and granted time to live in seconds.
-    pub fn leases(&self) -> Vec<(i64, i64)> {
+    /// Leases of the applied state.
+    pub fn leases(&self) -> Vec<proa_etcd_store::Grant> {
         let machine = lock(&self.shared.machine);
-        machine.leases().map(|(id, lease)| (id, lease.granted_ttl)).collect()
+        machine.leases().filter_map(|(id, _)| machine.grant_of(id)).collect()
     }
 
-    /// Whether a lease is among those of the applied state.
-    pub fn has_lease(&self, id: i64) -> bool {
-        lock(&self.shared.machine).lease(id).is_some()
+    /// One lease of the applied state.
+    pub fn lease(&self, id: i64) -> Option<proa_etcd_store::Grant> {
+        lock(&self.shared.machine).grant_of(id)
     }
 
     /// Asks the leader, which may be this member; its [`Answerer`] answers.

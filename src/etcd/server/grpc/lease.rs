@@ -44,7 +44,7 @@ impl Lease for Front {
             tries_left -= 1;
             match self.propose(&by, Op::LeaseGrant(request)).await {
                 Ok(Reply::LeaseGrant(mut answer)) => {
-                    self.lessor.begin(answer.id, answer.ttl);
+                    self.lessor.begin(answer.id);
                     self.complete(&mut answer.header);
                     return Ok(Response::new(answer));
                 }
@@ -154,7 +154,7 @@ impl Lease for Front {
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let by = self.caller(&request).await?;
         self.node.linearizable().await.map_err(refuse)?;
-        let mut leases: Vec<i64> = self.node.leases().into_iter().map(|(id, _)| id).collect();
+        let mut leases: Vec<i64> = self.node.leases().into_iter().map(|grant| grant.id).collect();
         self.lessor.sort_by_end(&mut leases);
         let now = self.node.view();
         if self.auth.judges(&now) {
