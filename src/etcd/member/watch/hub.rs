@@ -214,11 +214,12 @@ impl Hub {
     }
 
     /// Reports on the queue how far `watchers` all are, as one answer with
-    /// `watch_id`; `false` if one of them is behind and cannot say.
+    /// `watch_id`; `false` if one of them is behind, or starts at a future revision. A client
+    /// resumes after the reported revision, which must not be before the start that it asked for.
     pub fn report_progress(&self, watchers: &[WatcherId], outlet: &Outlet) -> bool {
         let state = self.state();
-        let behind = |id: &WatcherId| state.watchers.get(id).is_some_and(|watcher| !watcher.synced);
-        if watchers.iter().any(behind) {
+        let is_current = |watcher: &Watcher| watcher.synced && watcher.next - 1 <= state.distributed;
+        if !watchers.iter().filter_map(|id| state.watchers.get(id)).all(is_current) {
             return false;
         }
         let header = Some(self.past.header(state.distributed));

@@ -147,6 +147,20 @@ async fn what_nobody_watches_needs_no_distributor_and_overtakes_nothing() {
 }
 
 #[tokio::test]
+async fn progress_is_not_reported_before_the_start_of_a_watch() {
+    let (_store, _sink, hub) = start();
+    let (queue, _reports) = mpsc::channel(8);
+    let outlet = Outlet { queue, watch_id: 1, fragment_bytes: None };
+    let request = WatchCreateRequest { key: "a".into(), ..WatchCreateRequest::default() };
+    // The store is at revision 1.
+    for (from, is_reported) in [(0, true), (2, true), (3, false), (50, false)] {
+        let id = hub.add(Interest::new(&request).unwrap(), from, outlet.clone());
+        hub.release(id);
+        assert_eq!(hub.report_progress(&[id], &outlet), is_reported, "from {from}");
+    }
+}
+
+#[tokio::test]
 async fn a_slow_reader_and_a_full_sink_miss_nothing() {
     const PUTS: i64 = 10_000;
     let (store, sink, hub) = start();

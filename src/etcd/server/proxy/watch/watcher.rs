@@ -110,6 +110,10 @@ impl Watcher {
 
     /// It has everything up to the revision of `header`.
     pub fn progress(&self, header: ResponseHeader) {
+        // A client resumes after the reported revision, which must not be before its start.
+        if header.revision < self.next - 1 {
+            return;
+        }
         if self.wants_progress {
             self.say(header, WatchResponse::default());
         }
