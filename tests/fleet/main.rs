@@ -6,5 +6,6 @@ mod bad_input;
 mod cluster;
 mod original;
 mod quadlet;
+mod queued_jobs;
 mod reboot_units;
 mod sequences;

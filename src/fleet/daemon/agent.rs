@@ -343,9 +343,9 @@ fn observe(
     let mut observed = Observed::new();
     let mut words = BTreeMap::new();
     for (name, on_disk) in on_disk {
-        let (load, active, sub) = match rows.remove(name.as_str()) {
-            Some(row) => (row.load, row.active, row.sub),
-            None => ("not-found".to_owned(), "inactive".to_owned(), "dead".to_owned()),
+        let (load, active, sub, job) = match rows.remove(name.as_str()) {
+            Some(row) => (row.load, row.active, row.sub, row.job),
+            None => ("not-found".to_owned(), "inactive".to_owned(), "dead".to_owned(), String::new()),
         };
         // A file that systemd does not find after it has read all files has
         // lost its link. For a unit that is to go that makes no difference.
@@ -354,7 +354,7 @@ fn observe(
         let have = Have {
             hash: on_disk.hash.filter(|_| !is_unlinked),
             load: LoadState::from_systemd(&load),
-            active: ActiveState::from_systemd(&active),
+            active: ActiveState::from_systemd(&active).with_job(&job),
             sub: sub.clone(),
             stale: reload_due,
             launched: on_disk.launched,

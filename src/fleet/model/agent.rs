@@ -111,6 +111,17 @@ impl ActiveState {
             _ => Self::Busy,
         }
     }
+
+    /// The state to plan with, given the type of the unit's queued job (empty if there is none).
+    /// systemd leaves the state as it is while a job waits for other units.
+    #[must_use]
+    pub fn with_job(self, job: &str) -> Self {
+        match (self, job) {
+            (_, "stop") => Self::Busy,
+            (Self::Inactive | Self::Failed, "start" | "restart" | "reload-or-start") => Self::Activating,
+            _ => self,
+        }
+    }
 }
 
 /// One step. The order of the variants is the order of execution.
