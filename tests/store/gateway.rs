@@ -266,7 +266,7 @@ fn a_member_without_a_majority_lives_but_is_not_ready() {
     let get = |path: &str| ask(&url, "GET", path, &[], "");
     assert_eq!(
         get("/readyz?verbose").body,
-        "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\nok\n"
+        "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
     );
     cluster.members[1].kill();
     cluster.members[2].kill();

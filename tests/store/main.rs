@@ -12,6 +12,7 @@ mod etcdctl_tls;
 mod etcdctl_units;
 mod fallback;
 mod gateway;
+mod health;
 mod kill;
 mod leases;
 mod members;

@@ -1,6 +1,6 @@
 //! Whether this member is well: `/health`, `/livez`, `/readyz`.
 //!
-//! Source: etcd 3.5.16, `etcdhttp/health.go`: paths, queries, words.
+//! Source: etcd 3.5.19, `etcdhttp/health.go`: paths, queries, words.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,6 +20,7 @@ enum Check {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
+    NonLearner,
 }
 
 impl Check {
@@ -28,14 +29,16 @@ impl Check {
             Self::DataCorruption => "data_corruption",
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
+            Self::NonLearner => "non_learner",
         }
     }
 }
 
 /// A member lives as long as it answers from its own state; to be ready it
-/// must be part of a majority.
+/// must be a voting member of a majority.
 const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] = &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead];
+const READY: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
 /// What a path below `/livez` or `/readyz` asks for; `None` when there is no such path.
 fn checks_of(path: &str) -> Option<&'static [Check]> {
@@ -62,8 +65,9 @@ pub async fn answer<B>(front: &Arc<Front>, request: &Request<B>) -> Response<Bod
         return method_not_allowed("GET");
     }
     let query = request.uri().query().unwrap_or_default();
-    match checks_of(request.uri().path()) {
-        Some(checks) => run_checks(front, checks, query).await,
+    let path = request.uri().path();
+    match checks_of(path) {
+        Some(checks) => run_checks(front, path, checks, query).await,
         None => health(front, query).await,
     }
 }
@@ -102,16 +106,20 @@ async fn why_unhealthy(front: &Arc<Front>, query: &str) -> Option<String> {
 }
 
 /// Each check in a line; a failed one is always told, others when asked for.
-async fn run_checks(front: &Arc<Front>, checks: &[Check], query: &str) -> Response<Body> {
-    let is_alone = checks.len() == 1;
+async fn run_checks(front: &Arc<Front>, path: &str, checks: &[Check], query: &str) -> Response<Body> {
+    let endpoint = if path.starts_with("/livez") { "livez" } else { "readyz" };
+    // A check that the path names cannot be excluded.
+    let is_named = path[1..] != *endpoint;
     let mut lines = String::new();
     let mut is_well = true;
     for check in checks {
         let is_excluded = values(query, "exclude").any(|excluded| excluded == check.name());
-        if is_excluded && !is_alone {
+        if is_excluded && !is_named {
             continue;
         }
-        match run(front, *check).await {
+        let outcome = run(front, *check).await;
+        SERVICE.health_checks.record(endpoint, check.name(), &outcome);
+        match outcome {
             Ok(()) => lines += &format!("[+]{} ok\n", check.name()),
             Err(error) => {
                 is_well = false;
@@ -140,6 +148,10 @@ async fn run(front: &Arc<Front>, check: Check) -> Result<(), String> {
         }
         Check::SerializableRead => read_here(front).map_err(|error| error.to_string()),
         Check::LinearizableRead => read_everywhere(front).await.map_err(|error| error.to_string()),
+        Check::NonLearner => match front.node.status().borrow().is_learner {
+            true => Err("not supported for learner".to_owned()),
+            false => Ok(()),
+        },
     }
 }
 

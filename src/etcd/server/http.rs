@@ -107,6 +107,7 @@ fn metrics_page(front: &Front) -> String {
         pending_proposals: front.node.pending_proposals(),
         quota_bytes: front.limits.quota_bytes,
         database_bytes: front.space.database_bytes(),
+        in_use_bytes: front.space.size().in_use_bytes,
         revision: head.revision,
         compact_revision: head.compact_revision,
         watchers: front.hub.counts(),

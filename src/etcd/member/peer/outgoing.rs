@@ -53,7 +53,11 @@ pub(super) async fn run(
                 queue.set_connected(false);
                 ended
             }
-            Err(error) => Err(error),
+            Err(error) => {
+                // The alert for a member that is down needs a counter that keeps rising.
+                METRICS.peers.note(to, |counts| counts.failures += 1);
+                Err(error)
+            }
         };
         let Some(shared) = shared.upgrade() else { return };
         let is_gone = connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);

@@ -7,6 +7,7 @@
 //! Source: etcd 3.5, "Metrics"; the texts after `HELP` are our own.
 
 mod calls;
+mod health_checks;
 mod http;
 mod keys;
 mod process;
@@ -19,6 +20,7 @@ use std::sync::atomic::AtomicU64;
 use proa_etcd_member::metrics::Histogram;
 
 pub use calls::{Call, count_received};
+pub use health_checks::HealthChecks;
 pub use http::HttpCalls;
 pub use keys::{Counting, KeyCount};
 pub use process::file_limit;
@@ -31,6 +33,7 @@ pub use versions::Versions;
 pub static SERVICE: Service = Service {
     health_success: AtomicU64::new(0),
     health_failures: AtomicU64::new(0),
+    health_checks: HealthChecks::empty(),
     leases_expired: AtomicU64::new(0),
     leases_renewed: AtomicU64::new(0),
     watch_streams: AtomicU64::new(0),
@@ -50,6 +53,8 @@ pub struct Service {
     pub health_success: AtomicU64,
     /// Times it said no.
     pub health_failures: AtomicU64,
+    /// Results of `/livez` and `/readyz`.
+    pub health_checks: HealthChecks,
     /// Leases that ended by themselves, under this member.
     pub leases_expired: AtomicU64,
     /// Renewals of leases by this member, as the leader.

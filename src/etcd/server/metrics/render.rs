@@ -29,6 +29,8 @@ pub struct Facts {
     pub quota_bytes: u64,
     /// Bytes of the database on the disk.
     pub database_bytes: u64,
+    /// The part of those bytes that holds live data.
+    pub in_use_bytes: u64,
     /// Newest revision.
     pub revision: i64,
     /// Revision up to which history was given up.
@@ -94,6 +96,7 @@ fn server(text: &mut Text, facts: &Facts) {
     let (yes, no) = (SERVICE.health_success.load(Relaxed), SERVICE.health_failures.load(Relaxed));
     text.counter("etcd_server_health_success", "Times this member was found healthy.", yes);
     text.counter("etcd_server_health_failures", "Times it was not.", no);
+    SERVICE.health_checks.render(text);
     let labels = label("server_id", &format!("{member_id:x}"));
     text.begin("etcd_server_id", "gauge", "This member's id.").value(&labels, 1);
     let labels = label("server_version", PROTOCOL_VERSION);
@@ -125,8 +128,8 @@ fn store(text: &mut Text, facts: &Facts) {
     text.gauge("etcd_mvcc_db_total_size_in_bytes", "Space that the database takes on the disk.", bytes);
     let help = "Space that the database takes on the disk.";
     text.gauge("etcd_debugging_mvcc_db_total_size_in_bytes", help, bytes);
-    // Free space inside of files does not exist here.
-    text.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Space of it that holds data.", bytes);
+    let in_use = facts.in_use_bytes.min(bytes);
+    text.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Space of it that holds data.", in_use);
     text.gauge("etcd_debugging_mvcc_current_revision", "The newest revision.", facts.revision);
     let compacted = facts.compact_revision;
     text.gauge("etcd_debugging_mvcc_compact_revision", "History up to here was given up.", compacted);
@@ -177,7 +180,7 @@ fn network(text: &mut Text, member_id: u64) {
     for (member, counts) in &peers {
         text.value(&label("From", &format!("{member:x}")), counts.received_bytes);
     }
-    text.begin("etcd_network_peer_sent_failures_total", "counter", "Chunks that did not reach a member.");
+    text.begin("etcd_network_peer_sent_failures_total", "counter", "Failed writes and dials to a member.");
     for (member, counts) in &peers {
         text.value(&label("To", &format!("{member:x}")), counts.failures);
     }
