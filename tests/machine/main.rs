@@ -9,6 +9,7 @@ mod cluster;
 mod containers;
 mod containers_power;
 mod copied_disk;
+mod image_cleanup;
 mod install;
 mod keys;
 mod listeners;

@@ -1,61 +1,64 @@
-//! Bringing images to this machine, so that no power cut leaves half of one.
+//! Operations that add images (pull, build, import, load, commit), made safe against power failures.
 //!
-//! The engine writes down that an image is there before its files are on the disk. So a
-//! mark with the layers that were there before stands on the disk until the rest is; what a
-//! machine finds beside a mark at its start is doubtful and is removed ([`mend`]).
+//! podman records an image before its files are on disk. Each operation therefore writes a marker
+//! that lists the existing layers, and removes it after a sync. A marker's name starts with the
+//! boot id, and its process holds a lock on it, which gives three cases:
+//!
+//! * locked: the operation is running;
+//! * unlocked, of this boot: the process was killed but no write was lost, so a sync is enough;
+//! * of another boot: writes may be lost, and [`recovery::repair`] verifies the newer images.
 
 use crate::{
     error::Error,
     podman::{self, STORAGE},
+    prune::make_room,
+    recovery,
 };
 use proa_base::file;
-use proa_docker_model::{room, store};
 use std::{
     collections::BTreeSet,
-    ffi::CString,
-    fs, io, mem,
+    fs::{self, File},
+    io,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
     process,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
-/// Marks of what is under way, each named by its process.
-const MARKS: &str = "/var/lib/containers/bringing";
+/// The directory of the markers. Its lock serializes their creation and recovery.
+const MARKERS: &str = "/var/lib/containers/bringing";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Images are on their way. Dropping it leaves the mark: only [`Bringing::end`] knows that
-/// all is on the disk.
+/// A running operation. Dropping it leaves the marker: only [`Bringing::end`] syncs.
 pub struct Bringing {
-    mark: PathBuf,
+    marker: PathBuf,
+    _lock: File,
 }
 
 impl Bringing {
-    /// Sets the mark, after making room where there is little.
+    /// Recovers from interrupted operations, frees space if necessary, and writes the marker.
     ///
     /// # Errors
-    /// When the mark cannot be written.
-    pub fn begin(name: &str) -> Result<Self, Error> {
+    /// When the marker cannot be written or recovery fails.
+    pub fn begin() -> Result<Self, Error> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
         make_room();
+        let _directory = recover()?;
         let layers = podman::records("overlay-layers", "layers.json");
         let ids: Vec<&str> = layers.iter().filter_map(|layer| layer["id"].as_str()).collect();
-        let mark = Path::new(MARKS).join(name);
-        file::replace(&mark, ids.join("\n").as_bytes()).map_err(Error::file("write", &mark))?;
-        Ok(Self { mark })
+        let name = format!("{}-{}-{}", boot_id()?, process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let marker = Path::new(MARKERS).join(name);
+        file::replace(&marker, ids.join("\n").as_bytes()).map_err(Error::file("write", &marker))?;
+        Ok(Self { _lock: lock(&marker)?, marker })
     }
 
-    /// Waits until everything is on the disk, and takes the mark away.
+    /// Waits until everything is on disk, and removes the marker.
     ///
     /// # Errors
-    /// When the disk has refused something; the mark stays.
+    /// When the sync fails; the marker stays.
     pub fn end(self) -> Result<(), Error> {
-        let synced = fs::File::open(MARKS).and_then(|folder| {
-            // SAFETY: the descriptor is open as long as `folder` is.
-            match unsafe { libc::syncfs(folder.as_raw_fd()) } {
-                0 => Ok(()),
-                _ => Err(io::Error::last_os_error()),
-            }
-        });
-        synced.map_err(Error::file("write", STORAGE))?;
-        fs::remove_file(&self.mark).map_err(Error::file("remove", &self.mark))
+        sync()?;
+        fs::remove_file(&self.marker).map_err(Error::file("remove", &self.marker))
     }
 }
 
@@ -65,7 +68,7 @@ impl Bringing {
 /// # Errors
 /// When the engine cannot be started, or the disk fails.
 pub fn bring(words: &[String], quiet: bool) -> Result<process::ExitStatus, Error> {
-    let bringing = Bringing::begin(&process::id().to_string())?;
+    let bringing = Bringing::begin()?;
     let once = || {
         let mut command = podman::podman();
         if quiet {
@@ -81,53 +84,56 @@ pub fn bring(words: &[String], quiet: bool) -> Result<process::ExitStatus, Error
     Ok(status)
 }
 
-/// Removes images that no container has if the disk is short of room; whether it did.
-pub fn make_room() -> bool {
-    let Some((size, free)) = space("/var") else { return false };
-    if !room::is_short(size, free) || podman::records("overlay-images", "images.json").is_empty() {
-        return false;
-    }
-    let removed = podman::ask(&["image", "prune", "--all", "--force"]).ok().flatten().unwrap_or_default();
-    let count = removed.lines().filter(|line| !line.trim().is_empty()).count();
-    eprintln!("docker: /var has {} MiB left: removed {count} images that no container has", free >> 20);
-    count > 0
-}
-
-/// The size of a file system and what is free in it, in bytes.
-fn space(path: &str) -> Option<(u64, u64)> {
-    let path = CString::new(path).ok()?;
-    // SAFETY: all zeros is a valid statvfs.
-    let mut answer: libc::statvfs = unsafe { mem::zeroed() };
-    // SAFETY: a C string and a place for the answer, both alive during the call.
-    (unsafe { libc::statvfs(path.as_ptr(), &raw mut answer) } == 0)
-        .then_some((answer.f_blocks * answer.f_frsize, answer.f_bavail * answer.f_frsize))
-}
-
-/// Removes what a power cut has left in doubt. Called once after a start of the machine,
-/// before any container runs.
+/// Resolves the markers of interrupted operations. No operation starts until the result is dropped.
+///
+/// Every operation calls this first, so none of this boot runs while a marker of another exists.
 ///
 /// # Errors
-/// When the engine cannot be started or a mark cannot be removed.
-pub fn mend() -> Result<(), Error> {
-    let marks: Vec<PathBuf> =
-        fs::read_dir(MARKS).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    if marks.is_empty() {
-        return Ok(());
+/// When podman cannot be started, or the markers cannot be locked or removed.
+pub fn recover() -> Result<File, Error> {
+    fs::create_dir_all(MARKERS).map_err(Error::file("create", MARKERS))?;
+    let directory = lock(Path::new(MARKERS))?;
+    let entries = fs::read_dir(MARKERS).map_err(Error::file("read", MARKERS))?;
+    // An operation removes its marker before it releases the lock.
+    let is_interrupted =
+        |marker: &PathBuf| File::open(marker).is_ok_and(|file| file.try_lock().is_ok()) && marker.exists();
+    let interrupted: Vec<PathBuf> =
+        entries.flatten().map(|entry| entry.path()).filter(is_interrupted).collect();
+    if interrupted.is_empty() {
+        return Ok(directory);
     }
-    let texts: Vec<String> = marks.iter().map(|mark| fs::read_to_string(mark).unwrap_or_default()).collect();
-    let known = texts.iter().map(|text| text.lines().collect::<BTreeSet<&str>>());
-    let known = known.reduce(|known, layers| &known & &layers).unwrap_or_default();
-    let images = podman::records("overlay-images", "images.json");
-    let layers = podman::records("overlay-layers", "layers.json");
-    let doubtful = store::doubtful(&images, &layers, &known);
-    for image in &doubtful {
-        println!("image {image} was on its way when the power went: removed, it will be brought again");
-        podman::ask(&["image", "rm", "--force", image])?;
+    let this_boot = format!("{MARKERS}/{}-", boot_id()?);
+    let of_other_boots =
+        interrupted.iter().filter(|marker| !marker.to_string_lossy().starts_with(&this_boot));
+    let lists: Vec<String> =
+        of_other_boots.map(|marker| fs::read_to_string(marker).unwrap_or_default()).collect();
+    let layers = lists.iter().map(|list| list.lines().collect::<BTreeSet<&str>>());
+    if let Some(synced) = layers.reduce(|synced, layers| &synced & &layers) {
+        recovery::repair(&synced)?;
     }
-    // Layers without an image, which the next one would otherwise be built on.
-    podman::ask(&["system", "check", "--quick", "--repair", "--max=0s"])?;
-    for mark in marks {
-        fs::remove_file(&mark).map_err(Error::file("remove", &mark))?;
+    sync()?;
+    for marker in interrupted {
+        fs::remove_file(&marker).map_err(Error::file("remove", &marker))?;
     }
-    Ok(())
+    Ok(directory)
+}
+
+fn boot_id() -> Result<String, Error> {
+    Ok(fs::read_to_string(BOOT_ID).map_err(Error::file("read", BOOT_ID))?.trim().to_owned())
+}
+
+fn lock(path: &Path) -> Result<File, Error> {
+    File::open(path).and_then(|file| file.lock().map(|()| file)).map_err(Error::file("lock", path))
+}
+
+/// Syncs the file system of the container storage.
+fn sync() -> Result<(), Error> {
+    let synced = File::open(MARKERS).and_then(|directory| {
+        // SAFETY: the descriptor is open as long as `directory` is.
+        match unsafe { libc::syncfs(directory.as_raw_fd()) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    });
+    synced.map_err(Error::file("write", STORAGE))
 }

@@ -132,9 +132,8 @@ fn pass(mut client: UnixStream) -> io::Result<()> {
             None
         }
         Request::Bring => {
-            let name = format!("api-{}", client.as_raw_fd());
             bytes = [head.render(None), bytes.split_off(end)].concat();
-            Some(Bringing::begin(&name).map_err(io::Error::other)?)
+            Some(Bringing::begin().map_err(io::Error::other)?)
         }
         Request::Other => {
             bytes = [head.render(None), bytes.split_off(end)].concat();

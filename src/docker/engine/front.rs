@@ -4,7 +4,7 @@ use crate::{
     bring,
     error::Error,
     place,
-    podman::{ask, become_podman, records},
+    podman::{ask, become_podman, persistent_containers, records},
 };
 use proa_docker_model::{
     image_name,
@@ -138,5 +138,6 @@ fn is_left_over(name: &str, owner: &str) -> bool {
     let is_same = fs::read_to_string(&file).is_ok_and(|last| last == owner);
     // Without the note the next start may meet a name that is in use, and says so.
     let _ = fs::create_dir_all(PASSING).and_then(|()| fs::write(&file, owner));
-    is_same && owner != owner::ENGINE
+    // Somebody may have given the name to a persistent container since.
+    is_same && owner != owner::ENGINE && !store::has_container(&persistent_containers(), name)
 }

@@ -12,6 +12,8 @@ mod front;
 mod place;
 mod podman;
 mod prepare;
+mod prune;
+mod recovery;
 
 pub use door::serve;
 pub use error::Error;

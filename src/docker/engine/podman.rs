@@ -1,6 +1,7 @@
 //! The engine's program, its folders, and how it is started.
 
 use crate::error::Error;
+use proa_docker_model::cleanup;
 use std::{
     env, fs,
     os::unix::process::CommandExt,
@@ -39,6 +40,25 @@ pub fn ask(words: &[&str]) -> Result<Option<String>, Error> {
     let output = podman().args(words).output();
     let output = output.map_err(|source| Error::Start { program: PODMAN, source })?;
     Ok(output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned()))
+}
+
+/// Removes the image of this record unless a container uses it. Returns whether it did.
+pub fn remove_image(image: &serde_json::Value) -> bool {
+    let id = image["id"].as_str().unwrap_or_default();
+    if cleanup::is_in_use(&records("overlay-containers", "containers.json"), id) {
+        return false;
+    }
+    // `--force` would also remove a container created meanwhile. Without it podman refuses the id
+    // of an image that has several names, and removes the image with the last of them.
+    let names = image["names"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_str);
+    let targets: Vec<&str> = names.skip(1).chain([id]).collect();
+    targets.iter().all(|target| matches!(ask(&["image", "rm", "--no-prune", "--", target]), Ok(Some(_))))
+}
+
+/// The records of the containers that outlive their process: those started without `--rm`.
+pub fn persistent_containers() -> Vec<serde_json::Value> {
+    let file = Path::new(STORAGE).join("overlay-containers/containers.json");
+    proa_docker_model::store::records(&fs::read_to_string(file).unwrap_or_default())
 }
 
 /// The records of the engine's storage in `folder/name` and its `volatile-` twin.

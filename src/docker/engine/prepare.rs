@@ -8,11 +8,7 @@ use std::{fs, path::Path, process::Command};
 /// The engine's file about registries; `/etc/containers` links to it.
 const REGISTRIES: &str = "/run/proa/registries.conf";
 
-/// What a pull that was cut off has left here has no further use.
-const SCRATCH: &str = "/var/tmp";
-
-/// Makes containers' network and the file about registries, and removes what a power cut has
-/// left in doubt.
+/// Makes containers' network and the file about registries, and recovers from interrupted pulls.
 ///
 /// # Errors
 /// [`Error`]; what was made before stays.
@@ -23,14 +19,7 @@ pub fn prepare(settings: &Settings) -> Result<(), Error> {
     }
     fs::write(file, registries::render(settings)).map_err(Error::file("write", file))?;
     script("/usr/lib/proa/container-network")?;
-    for entry in fs::read_dir(SCRATCH).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        if name.to_string_lossy().starts_with("container_images_") {
-            // It costs room and nothing else.
-            let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
-        }
-    }
-    bring::mend()
+    bring::recover().map(drop)
 }
 
 fn script(path: &'static str) -> Result<(), Error> {

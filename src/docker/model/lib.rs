@@ -4,6 +4,7 @@
 //! The engine is podman. It takes nearly all of docker's commands as they are; what it
 //! lacks, and what people wrote between 2013 and today, is translated here.
 
+pub mod cleanup;
 pub mod image_name;
 pub mod line;
 pub mod link;
