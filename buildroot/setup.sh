@@ -1,15 +1,54 @@
 #!/usr/bin/env bash
-# Installs what building and running needs and is not there yet, from Debian's own
-# packages; `setup.sh tests` also what the tests need. Says what it installs; says
-# nothing when there is nothing to do.
+# Checks every prerequisite of the build before anything is compiled, and installs the missing Debian
+# packages; `setup.sh tests` adds those of the tests. Prints nothing when there is nothing to do.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+fail() { echo "setup: $*" >&2; exit 1; }
+
+# Until the system is known, only what macOS's bash 3 can run.
+[ "$(uname -sm)" = "Linux x86_64" ] || fail "building Proa requires Debian 12 or 13 on x86-64; this is $(uname -sm)"
+os() { sed -n "s/^$1=//p" /etc/os-release 2>/dev/null | tr -d '"'; }
+case "$(os ID) $(os VERSION_ID)" in
+"debian 12" | "debian 13") ;;
+*)
+    system=$(os PRETTY_NAME) || system="an unknown system"
+    unsupported="building Proa requires Debian 12 or 13; this is $system"
+    command -v apt-get >/dev/null || fail "$unsupported"
+    [ -n "${PROA_ANY_SYSTEM:-}" ] || fail "$unsupported. Set PROA_ANY_SYSTEM=1 to try anyway."
+    ;;
+esac
+
+command -v cargo >/dev/null || fail "cargo is not installed; install Rust from https://rustup.rs"
+oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+found=$(cargo --version | cut -d' ' -f2) || fail "cargo does not run; run \`rustup default stable\`"
+printf '%s\n' "$oldest" "$found" | sort -VC ||
+    fail "cargo is $found, but $oldest or newer is required; run \`rustup update\`"
+if [ "${1:-}" = tests ]; then
+    for tool in fmt clippy; do
+        cargo $tool --version >/dev/null 2>&1 || fail "cargo $tool is missing; run \`rustup component add rustfmt clippy\`"
+    done
+fi
+
+. buildroot/cache.sh
+for dir in "$PWD" "$cache_root"; do
+    mkdir -p "$dir" 2>/dev/null && [ -w "$dir" ] || fail "cannot write to $dir as $(id -un)"
+done
+# A first build writes about 4 GiB, and the compiler of RocksDB needs 1 GiB of memory.
+if [ ! -d target ]; then
+    for dir in "$PWD" "$cache_root"; do
+        free_mib=$(df --output=avail -m "$dir" | tail -n 1)
+        [ $((free_mib)) -ge 5120 ] || fail "$dir has $((free_mib)) MiB free; the build requires 5 GiB"
+    done
+    memory_mib=$(awk '/^(MemTotal|SwapTotal):/ { sum += $2 } END { print int(sum / 1024) }' /proc/meminfo)
+    [ "$memory_mib" -ge 2800 ] || fail "this system has $memory_mib MiB of memory and swap; the build requires 3 GiB"
+fi
+
 packages=(
     # the compiler for RocksDB, what finds its source, and what its bindings are made with
-    g++ make python3-minimal libclang-14-dev
-    # the kernel
-    linux-source-6.12 bc binutils bison flex kmod libelf-dev xz-utils zstd
+    g++ make python3-minimal libclang-dev
+    # unpacking Debian's kernel
+    binutils kmod xz-utils zstd
     # the root file system and the disk image
     ca-certificates cpio debian-archive-keyring dosfstools e2fsprogs fdisk mmdebstrap mtools squashfs-tools uidmap
     # the keys that payloads are signed with
@@ -17,6 +56,8 @@ packages=(
     # running it
     qemu-system-x86
 )
+# `make run` boots Debian's kernel unless ours is already built.
+[ "${PROA_KERNEL:-own}" != own ] || packages+=(linux-source-6.12 bc bison flex libelf-dev)
 if [ "${1:-}" = tests ]; then
     packages+=(
         # starting it as a real machine does
@@ -72,9 +113,3 @@ if [ ${#missing[@]} -gt 0 ]; then
         fi
     done
 fi
-
-command -v cargo >/dev/null || { echo "setup: no cargo; install Rust from https://rustup.rs" >&2; exit 1; }
-oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-found=$(cargo --version | cut -d' ' -f2)
-printf '%s\n' "$oldest" "$found" | sort -VC ||
-    { echo "setup: cargo is $found, at least $oldest is needed; rustup update brings it" >&2; exit 1; }
