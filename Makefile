@@ -2,6 +2,7 @@
 #
 #   make run               boot a cluster of three machines and run a unit on it
 #   make run UNIT=my.service    the same with your own unit
+#   make quick             everyday check: lints, and the tests of the areas that you changed
 #   make test              everything that CI runs
 #   make prove             the long proofs: hundreds of kills, a million compared answers
 #                          (RELEASED=DIR: an earlier image with its keys, which is to take today's)
@@ -20,16 +21,25 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
+# The tests run tools from there, which Debian puts only into root's PATH.
+export PATH := $(PATH):/usr/sbin:/sbin
+
 release := target/x86_64-unknown-linux-gnu/release
 # RocksDB is compiled once and found by every profile.
 with_rocksdb = ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$$(buildroot/rocksdb.sh)"
 cargo = $(with_rocksdb) cargo
+# Tests always name the whole workspace: a part of it enables other features of its dependencies,
+# which are then built again.
+cargo_test = $(cargo) test --workspace --locked --no-fail-fast
+release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
+# An emulated machine needs a CPU of its own.
+machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 
 # Each source has a seed of its own: a run says of it what the one before said,
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates test prove bench bench-store load profile clean
+.PHONY: help tools setup rocksdb kernel debian slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates quick test suite prove bench bench-store load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -90,25 +100,23 @@ check: slow
 	$(cargo) clippy --workspace --all-targets --locked -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(cargo) doc --workspace --no-deps --locked
 
-# Everything but the virtual machines. Tests always name the whole workspace: a
-# part of it has other features of its dependencies, which are then built again.
-# One run names all that fail. The programs' tests are in four parts, for two at a
-# time: they wait for elections and clocks.
-unit: crates programs-0 programs-1 programs-2 programs-3
+# Everything that needs no image.
+unit: crates area-store area-access area-fleet area-update area-docs
 
 crates: slow
-	$(cargo) test --workspace --locked --no-fail-fast --exclude proa
+	$(cargo_test) --exclude proa
 
-on_machines = closed_machines cluster containers containers_power copied_disk install manual_typed networks \
-	release_typed unit_files update_itself update_machines update_cluster update_power
-on_this_one = $(filter-out $(on_machines),$(basename $(notdir $(wildcard tests/*.rs))))
-programs-%: slow
-	$(cargo) test --workspace --locked --no-fail-fast \
-		$$(printf '%s\n' $(on_this_one) | awk 'NR % 4 == $* { print "--test", $$0 }')
+# More threads than CPUs: these tests mostly wait for elections and timers.
+area-%: slow
+	$(cargo_test) --test $* -- --test-threads=3
+
+quick: export PROA_KERNEL := ready
+quick: setup rocksdb
+	@$(with_rocksdb) tests/suite.sh tests/quick.sh $(AREAS)
 
 # The same random stream for Debian's etcd and for ours.
 differential: build
-	PROA_FUZZ_SEED=$(seed) PROA_FUZZ_SECONDS=120 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test differential -- --nocapture
+	PROA_FUZZ_SEED=$(seed) PROA_FUZZ_SECONDS=120 $(release_test) --test store -- --nocapture differential::
 
 # Clients of etcd as their users get them.
 clients: build
@@ -117,57 +125,44 @@ clients: build
 
 # A cluster on one thread, in virtual time: one seed after another for three minutes.
 simulation: slow
-	$(if $(SIMULATION_S),,PROA_SEED=$(seed)) PROA_SIMULATION_S=$(or $(SIMULATION_S),180) $(cargo) test --workspace --locked --lib simulation::runs -- --nocapture
+	$(if $(SIMULATION_S),,PROA_SEED=$(seed)) PROA_SIMULATION_S=$(or $(SIMULATION_S),180) $(cargo_test) --lib simulation::runs -- --nocapture
 
-# Three machines on the image that users get, one that installs itself from it, one at whose
-# console the manual is typed, and one that starts and ends containers. Before them, in
-# namespaces, a closed cluster of the image's programs and units, and the first cluster of
-# somebody who has not built our kernel.
+# Machines of the image, in QEMU and in namespaces, including one update and one rollback. Before
+# them, the cluster of a first `make run`, which has Debian's kernel.
 cluster: image
 	PROA_KERNEL=debian buildroot/image.sh $(release)/proa
 	$(release)/proa-qemu cluster --image build/first --machines 1 --proa $(release)/proa --once
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test closed_machines -- --nocapture --skip virtual --skip keys
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test cluster -- --nocapture
-	$(cargo) test --workspace --locked --test install -- --nocapture a_machine_installs_itself
-	$(cargo) test --workspace --locked --test manual_typed -- --nocapture
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test containers -- --nocapture
+	$(machine_test)
 
 # Unit files as people wrote them for CoreOS: those in UNITS, else those of tests/units.
 units: image
-	UNITS="$(UNITS)" PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test unit_files -- --nocapture
+	UNITS="$(UNITS)" $(machine_test) --ignored unit_files::
 
 # Updates of one machine and of three, good and bad ones, and with power cuts.
 updates: image
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test update_machines -- --nocapture
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test update_cluster -- --nocapture
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test update_power -- --nocapture
+	$(machine_test) --include-ignored update_machines:: update_cluster:: update_power::
+
+test: slow
+	@tests/suite.sh $(MAKE) --no-print-directory suite
 
 # Two at a time: linking, elections and clients leave a core idle. The virtual
 # machines have both cores for themselves, for they are held to a time.
-test: slow
+suite:
 	@$(MAKE) -k -j2 -Oline image check unit differential simulation clients
 	@$(MAKE) cluster
 	@$(MAKE) package-check
 	@buildroot/budget.sh $(release)/proa
 	@buildroot/payload-sizes.sh $(release)/proa
-	@echo "== all tests passed"
 
-prove: build
-	PROA_FUZZ_OPS=1000000 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test differential -- --nocapture
+prove: image
+	PROA_FUZZ_OPS=1000000 $(release_test) --test store -- --nocapture differential::
 	$(MAKE) simulation SIMULATION_S=3600
-	PROA_KILLS=200 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test etcd_kill -- --nocapture
-	PROA_WATCH_WRITES=1000000 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test etcd_watchers -- --nocapture
-	PROA_TAKEOVER_REVISIONS=1000000 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test etcd_takeover -- --nocapture
-	PROA_SEQUENCES=1000 $(cargo) test --workspace --locked --test fleetctl_sequences -- --nocapture
-	PROA_UPDATE_KILLS=200 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test update_kill -- --nocapture
-	PROA_QUOTA_MIB=512 PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test etcd_space -- --nocapture
-	PROA_BAD_RELEASES=all PROA_POWER_CUTS=30 $(MAKE) updates
-	PROA_BIN=$(abspath $(release)/proa) $(cargo) test --workspace --locked --test closed_machines -- --nocapture --test-threads=1
-	$(cargo) test --workspace --locked --test copied_disk --test install --test networks -- --nocapture --test-threads=1
-	PROA_RELEASED="$(RELEASED)" $(cargo) test --workspace --locked --test update_itself -- --nocapture --test-threads=1
-	$(cargo) test --workspace --locked --test release_typed -- --nocapture
-	PROA_RESTARTS=50 $(cargo) test --workspace --locked --test containers -- --nocapture
-	PROA_POWER_CUTS=20 $(cargo) test --workspace --locked --test containers_power -- --nocapture
+	PROA_KILLS=200 PROA_WATCH_WRITES=1000000 PROA_QUOTA_MIB=512 PROA_MIGRATIONS=200 \
+		$(release_test) --test store -- --nocapture --test-threads=1 --include-ignored kill:: watchers:: takeover:: space:: migration::
+	PROA_SEQUENCES=1000 $(cargo_test) --test fleet -- --nocapture sequences::
+	PROA_UPDATE_KILLS=200 $(release_test) --test update -- --nocapture kill::
+	PROA_BAD_RELEASES=all PROA_POWER_CUTS=30 PROA_RESTARTS=50 $(if $(RELEASED),PROA_RELEASED="$(RELEASED)") \
+		$(machine_test) --include-ignored
 	tests/package/readme.sh
 	tests/package/typed.sh
 	tests/package/cargo.sh
