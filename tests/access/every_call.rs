@@ -11,10 +11,11 @@ use serde_json::json;
 
 use proa_test_support::etcd::wait_for;
 use proa_test_support::namespaces::alone;
-use proa_test_support::place::{Place, Process, said, sockets, text};
+use proa_test_support::place::{Place, Process, said, text};
 use proa_test_support::requests::{
     GUARDED, LEASE, PAGES, all, ask, calls, certificate, is_refused, strangers_get_nothing,
 };
+use proa_test_support::sockets;
 
 const MACHINE: usize = 1;
 const STRANGER: usize = 2;

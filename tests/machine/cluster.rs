@@ -14,7 +14,6 @@ use proa_qemu::{Accel, Cluster, Fleet, Image, Outside, machine::CONTAINERS_MEMOR
 use proa_test_support::prerequisites::{has_image, image_dir};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env,
     io::{Read, Write as _},
     net::TcpStream,
     path::{Path, PathBuf},
@@ -79,7 +78,7 @@ impl Bench {
         let start = Instant::now();
         cluster.power_on().unwrap_or_else(|error| panic!("{error}"));
         note(start, &format!("power on, {}", accel.name()));
-        Self { cluster, proa: proa.into(), start, _dir: dir }
+        Self { cluster, proa, start, _dir: dir }
     }
 
     /// fleetctl towards one machine.

@@ -49,7 +49,7 @@ fn nothing_of_a_container_outlives_its_unit() {
     cluster.machines[0].give_memory(CONTAINERS_MEMORY_MIB);
     let start = Instant::now();
     cluster.power_on().unwrap_or_else(|error| panic!("{error}"));
-    let fleet = Fleet { proa: proa.into(), endpoint: cluster.machines[0].fleet_endpoint(), identity: None };
+    let fleet = Fleet { proa, endpoint: cluster.machines[0].fleet_endpoint(), identity: None };
     let file = dir.path().join(UNIT);
     fs::write(&file, unit(&restarts)).unwrap();
     let console = || cluster.machines[0].serial_text();

@@ -8,9 +8,7 @@
 //! back. `PROA_IMAGE_DIR` and `PROA_BIN` as in cluster.rs.
 
 use std::{
-    env, fs,
-    path::PathBuf,
-    thread,
+    env, fs, thread,
     time::{Duration, Instant, SystemTime},
 };
 

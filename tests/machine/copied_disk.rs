@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeSet,
-    env, fs,
+    fs,
     path::{Path, PathBuf},
     process::Command,
     thread,
@@ -89,7 +89,7 @@ fn copy(start: impl FnOnce(&mut Bench)) {
     let accel = Accel::find(&image, dir.path()).unwrap();
     let words = "etcd.discovery=lan://demo?size=1";
     let cluster = Cluster::new(&image, accel, 2, words, Outside::Closed, dir.path()).unwrap();
-    let mut bench = Bench { cluster, proa: proa.into(), start: Instant::now() };
+    let mut bench = Bench { cluster, proa, start: Instant::now() };
 
     bench.cluster.machines[0].power_on().unwrap();
     let unit = dir.path().join(UNIT);

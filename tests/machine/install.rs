@@ -8,7 +8,7 @@ use std::{
     env,
     fs::{self, File},
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     thread,
     time::{Duration, Instant},

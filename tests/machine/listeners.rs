@@ -1,7 +1,6 @@
 //! Whoever listens on a machine, by its kernel's tables: each is attacked here, or the test names it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use proa_base::settings::Program;
 use proa_etcd_server::settings::PROGRAM as ETCD;
@@ -12,9 +11,10 @@ use proa_update_server::config::PROGRAM as OMAHA;
 
 use proa_test_support::console::{Machine as Virtual, stick};
 use proa_test_support::etcd::wait_for;
-use proa_test_support::place::{Place, said, sockets, text};
+use proa_test_support::place::{Place, said, text};
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
 use proa_test_support::requests::{self, strangers_get_nothing};
+use proa_test_support::sockets;
 use proa_test_support::userland::Machine;
 
 /// Every setting that has a program listen, and the port with which the test has it do so where others

@@ -4,12 +4,11 @@
 //! manual is forgotten.
 //! `PROA_IMAGE_DIR` names the folder of the image (build).
 
-#[allow(dead_code, reason = "each test uses its part")]
-use std::{collections::BTreeMap, env, fs, path::PathBuf, process::Command, time::Instant};
+use std::{collections::BTreeMap, fs, process::Command, time::Instant};
 
-use crate::manual::page::{Page, pages, script};
 use proa_qemu::{Accel, Image};
 use proa_test_support::console::{Machine, stick};
+use proa_test_support::page::{Page, pages, script};
 
 /// One thing that is done, in this order.
 enum Step {

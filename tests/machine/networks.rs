@@ -3,9 +3,8 @@
 //! `PROA_IMAGE_DIR` names the folder of the image (build).
 
 use std::{
-    env,
     fs::{self, File},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use proa_qemu::{Accel, Image};

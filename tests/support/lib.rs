@@ -2,7 +2,11 @@
 //! the checks for prerequisites such as root.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(missing_docs, reason = "only the tests of this workspace use these items")]
+#![allow(
+    missing_docs,
+    clippy::should_implement_trait,
+    reason = "only the tests of this workspace use these items"
+)]
 
 pub mod churn;
 pub mod console;

@@ -27,9 +27,9 @@ pub fn make_room() -> bool {
     let containers = podman::records("overlay-containers", "containers.json");
     let (mut removed, mut kept) = (0, 0);
     for image in podman::records("overlay-images", "images.json") {
-        let Some(id) = image["id"].as_str().filter(|id| !cleanup::is_in_use(&containers, id)) else {
+        if cleanup::is_in_use(&containers, image["id"].as_str().unwrap_or_default()) {
             continue;
-        };
+        }
         let references = cleanup::references_to_verify(&image);
         let is_replaceable = references.is_some_and(|all| all.iter().all(|one| is_served(one, deadline)));
         if is_replaceable && podman::remove_image(&image) {

@@ -1,8 +1,9 @@
 //! What a person finds out about units, and about a machine when units have left it.
 
 use super::{Bench, LOOKS};
-use crate::{omahad::http, unit_folder::Folder};
+use crate::unit_folder::Folder;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use proa_test_support::omahad::http;
 use std::fs;
 
 /// What begins a line of a script's output in the journal, and ends the output.

@@ -2,17 +2,17 @@
 
 mod ask;
 
-use super::{
+use super::unit_folder::{Folder, plausible};
+use proa_qemu::{Accel, Cluster, Fleet, Image, Outside};
+use proa_test_support::prerequisites::image_dir;
+use proa_test_support::{
     etcd::proa,
     omahad::http,
     stand_in::{Registry, Wanted},
-    unit_folder::{Folder, plausible},
 };
-use proa_qemu::{Accel, Cluster, Fleet, Image, Outside};
-use proa_test_support::prerequisites::image_dir;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env, fmt,
+    fmt,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
