@@ -10,6 +10,7 @@ pub mod log_dir;
 pub mod metrics;
 pub mod node;
 pub mod peer;
+mod private;
 pub mod snapshot;
 pub mod watch;
 

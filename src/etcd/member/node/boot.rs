@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_replica::eraftpb::ConfState;
@@ -18,6 +18,7 @@ use crate::log::disk::{Disk, Files};
 use crate::log::{Log, LogOptions, Recovered};
 use crate::log_dir;
 use crate::peer::question;
+use crate::private;
 
 /// Where the log of a new cluster starts: all first members hold this entry
 /// already, it stands for the initial configuration.
@@ -65,11 +66,16 @@ impl Initial {
 /// Opens the member in the data dir, or makes a new one there.
 pub(super) fn boot(config: &NodeConfig) -> Result<Booted, NodeError> {
     let layout = Layout { disk: Files, root: config.data_dir.clone() };
+    private::restrict_new_files();
     make_dir(&layout.root)?;
     let options = DatabaseOptions::of_machine(config.quota_bytes);
     let (identity, made) = match layout.read_identity()? {
-        Some(identity) => (identity, None),
+        Some(identity) => {
+            private::restrict(&layout.root);
+            (identity, None)
+        }
         None => {
+            refuse_foreign_data(&layout)?;
             let initial = initial(config)?;
             let open = |path: &Path| Ok::<_, NodeError>((Database::open(path, options.clone())?, ()));
             let (database, ()) = create(&layout, &initial, open)?;
@@ -101,6 +107,34 @@ pub(super) fn boot(config: &NodeConfig) -> Result<Booted, NodeError> {
 fn make_dir(path: &Path) -> Result<(), NodeError> {
     let made = fs::create_dir_all(path);
     made.map_err(|source| NodeError::Io { action: "make", path: path.to_owned(), source })
+}
+
+/// Refuses a data dir without an identity file whose log or database is more than an interrupted first
+/// start leaves behind. [`create`] would delete them.
+fn refuse_foreign_data(layout: &Layout) -> Result<(), NodeError> {
+    let files = |dir: PathBuf| -> Vec<PathBuf> {
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    };
+    let has_extension =
+        |path: &Path, any: &[&str]| path.extension().is_some_and(|is| any.iter().any(|one| is == *one));
+    let is_unused = |log: Recovered| {
+        log.entries.is_empty() && log.hard_state.term <= FIRST.term && log.hard_state.commit <= FIRST.index
+    };
+    let in_log = files(layout.log());
+    let kept = if !in_log.iter().all(|path| has_extension(path, &["wal", "spare", "part"])) {
+        Some(layout.log())
+    } else if in_log.iter().any(|path| has_extension(path, &["wal"])) {
+        (!Log::look(&layout.log()).is_ok_and(is_unused)).then(|| layout.log())
+    } else {
+        (!files(layout.database()).is_empty()).then(|| layout.database())
+    };
+    let Some(kept) = kept else { return Ok(()) };
+    Err(NodeError::Config(format!(
+        "{} has no identity file, and a new member there would delete {}; restore the file, move that directory \
+         away, or give another --data-dir",
+        layout.root.display(),
+        kept.display()
+    )))
 }
 
 fn initial(config: &NodeConfig) -> Result<Initial, NodeError> {
@@ -278,9 +312,12 @@ pub(super) fn create<T, E: From<NodeError>>(
     initial: &Initial,
     fill: impl FnOnce(&Path) -> Result<(Database, T), E>,
 ) -> Result<(Database, T), E> {
+    // Before anything is written: a restore or a migration fills it without `boot`.
+    private::restrict(&layout.root);
+    // The database first: one without a log is never a leftover of ours.
     let emptied = [
-        (layout.log(), log_dir::clear(&layout.root)),
         (layout.database(), fs::remove_dir_all(layout.database())),
+        (layout.log(), log_dir::clear(&layout.root)),
     ];
     for (path, outcome) in emptied {
         match outcome {
@@ -295,6 +332,7 @@ pub(super) fn create<T, E: From<NodeError>>(
     database.write(&initial.state());
     database.flush(meta::POSITION);
     layout.write_identity(initial.identity)?;
+    private::restrict(&layout.root);
     Ok((database, filled))
 }
 
