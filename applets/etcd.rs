@@ -6,7 +6,7 @@ use proa_base::usage::Usage;
 use proa_etcd_server::{
     proxy::PROXY,
     relay::GATEWAY,
-    settings::{PROGRAM, settle_here},
+    settings::{PROGRAM, Settled, settle_here},
 };
 
 use crate::Applet;
@@ -31,7 +31,7 @@ fn usage() -> Usage {
 
 /// The image's own settings. In a file, since the kernel command line is stronger
 /// than a file and weaker than the environment of a unit.
-const FILE: &str = "/etc/proa/etcd.conf";
+pub(crate) const FILE: &str = "/etc/proa/etcd.conf";
 
 fn main(args: Vec<String>) -> ExitCode {
     match args.first().map(|word| word.trim_start_matches('-')) {
@@ -51,7 +51,7 @@ fn main(args: Vec<String>) -> ExitCode {
         Some(_) | None => {}
     }
     match settle_here(&args, Path::new(FILE)) {
-        Ok(settled) => proa_etcd_server::run(&settled),
+        Ok(settled) => proa_etcd_server::run(&Settled { protected: crate::protected::here(), ..settled }),
         Err(error) => proa_base::cli::fail("etcd", &error),
     }
 }

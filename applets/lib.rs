@@ -19,6 +19,7 @@ mod omahad;
 mod own;
 mod proa_install;
 mod proa_key;
+mod protected;
 mod slotctl;
 mod start;
 mod update_engine;

@@ -1,5 +1,7 @@
 //! `proa-key`: the secret that closes a cluster, and what is made of it.
 
+mod inventory;
+
 use std::{
     fs::{File, Permissions},
     io::{self, Read as _},
@@ -14,16 +16,16 @@ use proa_base::{
     copied::{DAEMONS, is_machine},
     file, flags, machine,
     random::random,
-    settings::list,
     text,
     usage::Usage,
     utc::utc,
 };
-use proa_etcd_client::{Client, Timeouts, api::etcdserverpb::PutRequest};
-use proa_key::{Authority, ClusterKey, Keys, OUT_PREFIX, Role};
+use proa_etcd_server::{config::unauthenticated_ports, settings::settle_here};
+use proa_key::{Authority, ClusterKey, Keys, Role, check_name};
 use proa_net::tls::{Pass, STALE_FOR, TlsError, read_keys};
 
 use crate::Applet;
+use inventory::Store;
 
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "proa-key", link: "/usr/bin/proa-key", main, usage };
@@ -44,6 +46,7 @@ enum Command {
     New(New),
     Ca(Ca),
     Person(Person),
+    List(List),
     ShutOut(ShutOut),
     Use(Use),
     Status(Status),
@@ -68,12 +71,31 @@ struct Person {
     #[argh(option)]
     name: String,
     /// operator: everything; viewer: see everything, change nothing; app: the store, but for
-    /// what the cluster lives by (default operator)
-    #[argh(option, arg_name = "operator|viewer|app", default = "Role::Operator")]
-    role: Role,
+    /// what the cluster lives by (default operator, with a warning)
+    #[argh(option, arg_name = "operator|viewer|app")]
+    role: Option<Role>,
     /// for how many days it is good (default 365)
     #[argh(option, default = "365", from_str_fn(days))]
     days: u32,
+    /// the store in which to record the identity for `proa-key list` (ETCDCTL_ENDPOINTS; on a machine its own)
+    #[argh(option)]
+    endpoints: Option<String>,
+}
+
+/// List the identities that the cluster knows: those issued on its machines, those that have connected,
+/// and the names that are revoked.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "list")]
+struct List {
+    /// where the store is asked (ETCDCTL_ENDPOINTS, http://127.0.0.1:2379)
+    #[argh(option)]
+    endpoints: Option<String>,
+    /// a person's file (PROA_IDENTITY, ~/.config/proa/identity)
+    #[argh(option)]
+    identity: Option<String>,
+    /// print JSON: an array
+    #[argh(switch)]
+    json: bool,
 }
 
 /// A file for no day would open nothing.
@@ -82,8 +104,8 @@ fn days(word: &str) -> Result<u32, String> {
     days.ok_or_else(|| "give a whole number of days, 1 or more".to_owned())
 }
 
-/// Shut somebody out: no file that was made for him until now opens anything. An operator may
-/// have read the key itself; then the cluster needs another one, too.
+/// Revoke every identity that was issued for a name until now. An operator may have read the
+/// cluster key itself; then rotate that, too.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "shut-out")]
 struct ShutOut {
@@ -154,17 +176,14 @@ fn run(command: &Command) -> Result<String, Box<dyn std::error::Error>> {
     match command {
         Command::New(New {}) => Ok(ClusterKey::from_random(random()?).reveal() + "\n"),
         Command::Ca(Ca {}) => Ok(authority()?.pem()),
-        Command::Person(Person { name, role, days }) => {
-            if name.trim().is_empty() || name.chars().any(char::is_control) {
-                return Err("--name: give the name of a person, in one line".into());
-            }
-            let made_unix_s = now_unix_s()?;
-            let until_unix_s = made_unix_s + u64::from(*days) * 86_400;
-            let (name, role, random) = (name.clone(), *role, random()?);
-            let person = proa_key::Person { name, role, made_unix_s, until_unix_s, random };
-            Ok(authority()?.person(&person).pem)
+        Command::Person(asked) => issue(asked),
+        Command::List(List { endpoints, identity, json }) => {
+            Ok(Store::of_user(endpoints.clone(), identity.clone())?.list(*json)?)
         }
-        Command::ShutOut(asked) => shut_out(asked),
+        Command::ShutOut(ShutOut { endpoints, identity, name }) => {
+            check_name(name)?;
+            Ok(Store::of_user(endpoints.clone(), identity.clone())?.revoke(name, now_unix_s()?)?)
+        }
         Command::Use(Use {}) => {
             let mut given = Vec::new();
             io::stdin().read_to_end(&mut given)?;
@@ -172,8 +191,10 @@ fn run(command: &Command) -> Result<String, Box<dyn std::error::Error>> {
         }
         Command::Status(Status { json }) => {
             let keys = Pass::of_machine()?.map(|pass| read_keys(pass.file())).transpose()?;
+            let open_ports = if keys.is_some() { open_ports() } else { Vec::new() };
+            open_ports.iter().for_each(|warning| warn(warning));
             Ok(match (keys, json) {
-                (keys, true) => format!("{}\n", as_json(keys.as_ref())),
+                (keys, true) => format!("{}\n", as_json(keys.as_ref(), &open_ports)),
                 (None, false) => "this machine is open: it has no key\n".to_owned(),
                 (Some(keys), false) => format!("{}\n", keys.names()),
             })
@@ -183,26 +204,39 @@ fn run(command: &Command) -> Result<String, Box<dyn std::error::Error>> {
 
 /// The names of the clusters whose keys are believed, this machine's own first, and whether
 /// machines without a key are, too.
-fn as_json(keys: Option<&Keys>) -> serde_json::Value {
+fn as_json(keys: Option<&Keys>, open_ports: &[String]) -> serde_json::Value {
     let clusters: Vec<String> = keys.into_iter().flat_map(Keys::all).map(ClusterKey::cluster).collect();
-    serde_json::json!({"clusters": clusters, "open": keys.is_none_or(|keys| keys.takes_open)})
+    let is_open = keys.is_none_or(|keys| keys.takes_open) || !open_ports.is_empty();
+    serde_json::json!({"clusters": clusters, "open": is_open})
 }
 
-fn shut_out(asked: &ShutOut) -> Result<String, Box<dyn std::error::Error>> {
-    let now_unix_s = now_unix_s()?;
-    let of_etcdctl = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|given| !given.is_empty());
-    let endpoints = asked.endpoints.clone().or(of_etcdctl);
-    let endpoints = list(endpoints.as_deref().unwrap_or("http://127.0.0.1:2379"));
-    let client = match Pass::of_user(asked.identity.clone())? {
-        None => return Err("this cluster is open: everybody who reaches it is let in".into()),
-        Some(pass) => Client::with_tls(&endpoints, Timeouts::default(), pass.into())?,
-    };
-    let key = format!("{OUT_PREFIX}{}", asked.name);
-    let request =
-        PutRequest { key: key.into(), value: now_unix_s.to_string().into(), ..PutRequest::default() };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(client.put(request))?;
-    Ok(format!("{} is shut out; a file that is made from now on lets in again\n", asked.name))
+/// The store's ports that the key does not protect, by the settings that the machine starts it with.
+fn open_ports() -> Vec<String> {
+    let settled = settle_here(&[], crate::etcd::FILE.as_ref());
+    settled.map(|settled| unauthenticated_ports(&settled.settings)).unwrap_or_default()
+}
+
+fn warn(warning: &str) {
+    eprintln!("{}: warning: {warning}", APPLET.name);
+}
+
+fn issue(asked: &Person) -> Result<String, Box<dyn std::error::Error>> {
+    let Person { name, role, days, endpoints } = asked;
+    check_name(name).map_err(|error| format!("--name: {error}"))?;
+    let made_unix_s = now_unix_s()?;
+    let until_unix_s = made_unix_s + u64::from(*days) * 86_400;
+    let authority = authority()?;
+    let role = role.unwrap_or_else(|| {
+        warn(&format!("no --role given: {name} is an operator, with root on every machine, for {days} days"));
+        Role::Operator
+    });
+    let person = proa_key::Person { name: name.clone(), role, made_unix_s, until_unix_s, random: random()? };
+    if let Err(error) = inventory::record_issued(endpoints.clone(), &person.record()) {
+        warn(&format!(
+            "the identity is valid, but `proa-key list` shows it only after its first use: {error}"
+        ));
+    }
+    Ok(authority.person(&person).pem)
 }
 
 fn go_by(text: &str) -> Result<String, Box<dyn std::error::Error>> {
@@ -225,6 +259,11 @@ fn go_by(text: &str) -> Result<String, Box<dyn std::error::Error>> {
     }
     // Whoever gives the next machine its key then finds that this one shows the new one.
     thread::sleep(STALE_FOR);
+    if keys.takes_open {
+        warn(
+            "this machine still accepts clients without a key; once all have the key, repeat this without `open`",
+        );
+    }
     Ok(format!("{}\n", keys.names()))
 }
 

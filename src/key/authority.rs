@@ -10,7 +10,7 @@ use rcgen::{
 };
 
 use crate::pair::Pair;
-use crate::{ClusterKey, Role};
+use crate::{ClusterKey, IdentityRecord, Role};
 
 /// A name that every machine's certificate has and no other one: who dials a machine looks
 /// for it, whatever address or name leads there.
@@ -53,6 +53,14 @@ pub struct Identity {
     pub pem: String,
 }
 
+impl Person {
+    /// The inventory's record of this person's identity.
+    pub fn record(&self) -> IdentityRecord {
+        let (issued_unix_s, expires_unix_s) = (self.made_unix_s, self.until_unix_s.min(LAST_UNIX_S));
+        IdentityRecord { name: self.name.clone(), role: self.role, issued_unix_s, expires_unix_s }
+    }
+}
+
 impl Authority {
     /// The authority of the cluster with this key.
     pub fn new(key: &ClusterKey) -> Self {
@@ -81,6 +89,11 @@ impl Authority {
         let mut params = lasting();
         let all = std::iter::once(MACHINE_HOST).chain(hosts.iter().map(String::as_str));
         params.subject_alt_names = all.filter_map(host).collect();
+        // The default follows from the key pair, which all certificates of a machine share. Source: RFC 5280,
+        // section 4.1.2.2: unique, positive, at most 20 bytes.
+        let mut serial = self.key.derive("serial", format!("{name}\0{}", hosts.join("\0")).as_bytes());
+        serial[0] = serial[0] & 0x3f | 0x40;
+        params.serial_number = Some(SerialNumber::from_slice(&serial[..20]));
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(params, name, Role::Machine, name.as_bytes())
@@ -175,6 +188,18 @@ mod tests {
         let hosts = ["10.0.0.5".to_owned(), "no host".to_owned(), "proa-1".to_owned()];
         assert_eq!(one.machine("m", &hosts), same.machine("m", &hosts));
         assert_ne!(one.machine("m", &[]).key, one.machine("n", &[]).key);
+    }
+
+    #[test]
+    fn certificates_for_different_hosts_have_different_serial_numbers() {
+        let authority = Authority::new(&ClusterKey::from_random([1; 16]));
+        let [one, other] = ["a", "b"].map(|host| {
+            let [der, _] = authority.machine("m", &[host.to_owned()]).chain;
+            // Two sequence headers and the version precede an INTEGER of 20 bytes.
+            assert_eq!(der[13..15], [2, 20]);
+            der[15..35].to_vec()
+        });
+        assert_ne!(one, other);
     }
 
     #[test]

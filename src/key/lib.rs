@@ -6,6 +6,7 @@
 
 mod authority;
 mod file;
+mod inventory;
 mod out;
 mod pair;
 mod role;
@@ -14,7 +15,13 @@ mod secret;
 
 pub use authority::{Authority, Identity, MACHINE_HOST, Person, made_unix_s};
 pub use file::{BadFile, Keys};
+pub use inventory::{BadName, IDENTITIES_PREFIX, IdentityRecord, Sighting, check_name, revocation_warning};
 pub use out::{OUT_PREFIX, ShutOut};
 pub use role::{BadRole, Role};
 pub use seal::TAG_BYTES;
 pub use secret::{BadKey, ClusterKey};
+
+/// The part of the store that is reserved for Proa, including what other releases keep there.
+pub const RESERVED_PREFIX: &str = "/proa/";
+/// Followed by a machine ID: a marker for each machine that has a key and still accepts clients without one.
+pub const OPEN_PREFIX: &str = "/proa/open/";

@@ -19,7 +19,18 @@ impl ShutOut {
         Self(text.lines().filter_map(line).collect())
     }
 
-    /// The same lines.
+    /// The list that the keys and values below [`OUT_PREFIX`] make. Malformed entries are ignored, and so
+    /// are names with control characters: no identity has one, and a line break would revoke a second name.
+    pub fn from_entries<'a>(entries: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
+        let entry = |(key, value): (&[u8], &[u8])| {
+            let name = std::str::from_utf8(key).ok()?.strip_prefix(OUT_PREFIX)?;
+            crate::check_name(name).ok()?;
+            Some((name.to_owned(), std::str::from_utf8(value).ok()?.parse().ok()?))
+        };
+        Self(entries.filter_map(entry).collect())
+    }
+
+    /// The lines that [`Self::parse`] reads.
     pub fn render(&self) -> String {
         self.0.iter().map(|(name, unix_s)| format!("{unix_s} {name}\n")).collect()
     }
@@ -34,6 +45,15 @@ impl ShutOut {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_with_a_line_break_revokes_nobody() {
+        let entries =
+            [("/proa/shut-out/x\n9 bob", "5"), ("/proa/shut-out/anna", "7"), ("/proa/shut-out/c", "?")];
+        let out =
+            ShutOut::from_entries(entries.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes())));
+        assert_eq!(out.render(), "7 anna\n");
+    }
 
     #[test]
     fn a_new_file_counts_again() {

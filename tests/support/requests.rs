@@ -74,7 +74,7 @@ pub fn calls() -> Vec<(&'static str, Value, &'static str)> {
 /// Other requests: method, path, and who may send it beside an operator.
 pub const PAGES: [(&str, u16, &str, &str); 17] = [
     ("GET", 2379, "/v2/keys/_coreos.com?recursive=true", "viewer"),
-    ("PUT", 2379, "/v2/keys/_coreos.com/updateengine/rebootlock/semaphore?value=x", ""),
+    ("PUT", 2379, "/v2/keys/_coreos.com/fleet/job/a?value=x", ""),
     ("DELETE", 2379, "/v2/keys/_coreos.com?recursive=true", ""),
     ("GET", 2379, "/v2/members", "viewer app program"),
     ("DELETE", 2379, "/v2/members/1", ""),

@@ -7,6 +7,7 @@ mod call;
 mod dial;
 mod endpoint;
 mod error;
+pub mod identities;
 mod keep_alive;
 mod login;
 mod pass_on;

@@ -1,74 +1,67 @@
-//! Who is served what, where a cluster's key closes the store.
+//! Roles in a store that a cluster key protects: the services that each connection gets.
 //!
-//! Machines and operators have all of it. What others are held to is bounds of their
-//! connection ([`Bounds`]), beside what the store's own users are asked for.
+//! Machines and operators may do everything. Others are restricted by the [`Bounds`] of their connection,
+//! in addition to etcd's users and roles, and apps by a share of the quota.
 
 use std::sync::Arc;
 
-use proa_base::cmdline;
+use proa_etcd_member::node::Node;
 use proa_etcd_store::Bounds;
 use proa_key::Role;
-use proa_net::tls::server::ClientName;
+use proa_net::tls::{Guest, server::ClientName};
 
+use crate::auth::{AppQuota, Connection};
+use crate::config::Config;
 use crate::grpc::Front;
+use crate::space::Space;
 
-/// Below these keys is what the cluster lives by. Who can write there is root on every
-/// machine: a unit is a key.
-const GUARDED: [&str; 2] = ["/proa/", "/_coreos.com/"];
-/// Words of the kernel command line that have others of our programs keep it elsewhere.
-const ELSEWHERE: [&str; 2] = ["fleet.etcd-key-prefix", "omaha.prefix"];
+/// The parts of the store that apps and containers may neither read nor write. Each prefix ends with a
+/// slash. The modules that keep data there name them; the store knows none by itself.
+#[derive(Clone, Debug, Default)]
+pub struct Protected {
+    /// Prefixes of v3 keys and of v2 nodes.
+    pub prefixes: Vec<String>,
+    /// Prefixes of v2 nodes alone.
+    pub v2_prefixes: Vec<String>,
+}
 
-/// What those are held to who may not do everything.
-#[derive(Debug)]
+/// The restrictions of the roles that may not do everything.
 pub struct Guests {
     viewers: Arc<Bounds>,
     apps: Arc<Bounds>,
+    quota: Arc<AppQuota>,
     /// Where programs of this machine reach the store.
     here: Option<String>,
 }
 
 impl Guests {
-    /// With these client URLs of the member, on a machine with this kernel command line.
-    pub fn new(client_urls: &[String], line: &str) -> Self {
-        let here = client_urls.first().map(|url| url.replacen("https://", "http://", 1));
-        let apps = Arc::new(Bounds::without(&guarded(line)));
-        Self { viewers: Arc::new(Bounds::reading()), apps, here }
+    /// Those of a member with this configuration.
+    pub fn new(config: &Config, node: &Node, space: &Arc<Space>) -> Self {
+        let here = config.advertise_client_urls.first().map(|url| url.replacen("https://", "http://", 1));
+        let apps = Arc::new(Bounds::without(&config.protected.prefixes, &config.protected.v2_prefixes));
+        let quota = Arc::new(AppQuota::new(node, space, config.quota_bytes));
+        Self { viewers: Arc::new(Bounds::reading()), apps, quota, here }
     }
-}
-
-fn guarded(line: &str) -> Vec<String> {
-    let words = cmdline::parse(line);
-    let elsewhere = ELSEWHERE.into_iter().filter_map(|key| cmdline::last(&words, key));
-    let prefixes = GUARDED.into_iter().chain(elsewhere);
-    prefixes.map(|prefix| format!("{}/", prefix.trim_end_matches('/'))).collect()
 }
 
 impl Front {
-    /// The same services for a connection of somebody with this role.
-    pub fn to(self: &Arc<Self>, role: Role, name: Option<&ClientName>) -> Arc<Self> {
-        let Guests { viewers, apps, here } = &*self.guests;
-        let (bounds, only_url) = match role {
-            Role::Machine | Role::Operator => return Arc::clone(self),
-            Role::Viewer => (viewers, None),
-            Role::App => (apps, None),
-            // It speaks no TLS, which all members ask for who are not on its machine.
-            Role::Program => {
-                (apps, name.map(|ClientName(at)| format!("http://{at}")).or_else(|| here.clone()))
-            }
+    /// The services for a connection with this certificate name and, on a port that the cluster key
+    /// protects, this guest. `None` for an anonymous client of another port: it gets the shared ones.
+    pub fn for_caller(&self, name: Option<&ClientName>, guest: Option<&Guest>) -> Option<Arc<Self>> {
+        let Guests { viewers, apps, quota, here } = &*self.guests;
+        let (role, name) = match guest {
+            Some(guest) => (Some(guest.role), guest.name.clone()),
+            None => (None, Some(name?.0.clone())),
         };
-        let auth = self.auth.within(Arc::clone(bounds));
-        Arc::new(Self { auth, only_url, ..Self::clone(self) })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_kept_elsewhere_is_guarded_there() {
-        assert_eq!(guarded("quiet"), ["/proa/", "/_coreos.com/"]);
-        let line = "fleet.etcd_key_prefix=/units omaha.prefix=/o/";
-        assert_eq!(guarded(line), ["/proa/", "/_coreos.com/", "/units/", "/o/"]);
+        let (bounds, quota) = match role {
+            None | Some(Role::Machine | Role::Operator) => (None, None),
+            Some(Role::Viewer) => (Some(Arc::clone(viewers)), None),
+            Some(Role::App | Role::Program) => (Some(Arc::clone(apps)), Some(Arc::clone(quota))),
+        };
+        // A program speaks no TLS, which the members on other machines require.
+        let reached_at = || name.as_ref().map(|at| format!("http://{at}")).or_else(|| here.clone());
+        let only_url = (role == Some(Role::Program)).then(reached_at).flatten();
+        let auth = self.auth.for_connection(Connection { role, name, bounds, quota });
+        Some(Arc::new(Self { auth, only_url, ..self.clone() }))
     }
 }

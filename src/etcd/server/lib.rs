@@ -18,6 +18,7 @@ mod guests;
 mod header_timer;
 mod health;
 mod http;
+mod identities;
 mod joining;
 pub mod lan;
 pub mod lease;
@@ -40,4 +41,5 @@ mod together;
 mod v2;
 mod visitors;
 
+pub use guests::Protected;
 pub use run::{RunError, run};

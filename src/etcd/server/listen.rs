@@ -145,16 +145,13 @@ async fn serve_connection(
     services: Arc<Services>,
     front: Arc<Front>,
 ) -> io::Result<()> {
-    let Caller { stream: connection, role, name, guest } = match tls {
+    let Caller { stream: connection, name, guest, .. } = match tls {
         None => Caller::unasked(Stream::Plain(connection), None),
         Some(tls) => tls.accept(connection).await?,
     };
-    let (services, front) = match role.is_root() {
-        true => (services, front),
-        false => {
-            let front = front.to(role, name.as_ref());
-            (Arc::new(Services::new(&front)), front)
-        }
+    let (services, front) = match front.for_caller(name.as_ref(), guest.as_ref()) {
+        None => (services, front),
+        Some(front) => (Arc::new(Services::new(&front)), front),
     };
     let is_plain = matches!(connection, Stream::Plain(_));
     let ends = front.ending.begun();

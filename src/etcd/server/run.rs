@@ -370,7 +370,10 @@ fn front(config: &Config, node: &Node, jwt: Option<Jwt>, ending: Ending) -> Arc<
     let (serves_json, metrics) = (config.serves_json, config.metrics);
     let node = node.clone();
     let json_calls = Arc::new(Semaphore::new((config.max_streams as usize).min(Semaphore::MAX_PERMITS)));
-    let line = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
+    let guests = Arc::new(Guests::new(config, &node, &space));
+    if let Some(pass) = &config.programs {
+        crate::identities::start(&node, pass.file().to_owned());
+    }
     Arc::new(Front {
         node,
         hub,
@@ -385,7 +388,7 @@ fn front(config: &Config, node: &Node, jwt: Option<Jwt>, ending: Ending) -> Arc<
         metrics,
         keys,
         ending,
-        guests: Arc::new(Guests::new(&config.advertise_client_urls, &line)),
+        guests,
         only_url: None,
     })
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
@@ -28,7 +28,6 @@ use proa_fleet_model::{
     txn::{self, destroy_unit, set_metadata},
     unit_name::UnitName,
 };
-use proa_key::Role;
 use proa_net::tls::TlsFiles;
 use tokio::sync::Semaphore;
 
@@ -39,6 +38,7 @@ use crate::{
     http::{Body, empty, full, json, read_body},
     journal::{self, Scope},
     patch::Patch,
+    people::{self, User},
     route::{Route, StateQuery, Which, route},
     store::{Place, Snapshot, Store},
 };
@@ -47,7 +47,7 @@ use crate::{
 const FORWARDED: &str = "proa-forwarded";
 /// The exit status of `systemctl status`, beside its output.
 pub const EXIT_STATUS: &str = "proa-exit-status";
-/// Stands with the list of machines of a cluster that no key closes.
+/// Stands with the list of machines of a cluster that accepts clients without a key.
 pub const OPEN: &str = "proa-open";
 /// For another machine to begin its answer.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -99,18 +99,21 @@ impl Api {
             request.headers().get(OWN_CLIENT.0).is_some_and(|name| name.as_bytes().starts_with(b"proa-"));
         let is_forwarded = request.headers().contains_key(FORWARDED);
         let route = route(request.method(), uri.path(), uri.query())?;
-        admit(request.extensions().get().copied(), request.method())?;
+        let user = User::of(&request);
+        user.admit(request.method(), uri.path())?;
         match route {
             Route::Units(token) => self.units(token, is_own).await,
             Route::Unit(name) => self.unit(&name, is_own).await,
-            Route::RestartUnit(name) => self.restart_unit(&name).await,
+            Route::RestartUnit(name) => {
+                user.change("restart unit", name.as_str(), self.restart_unit(&name)).await
+            }
             Route::Discovery => Ok(json(StatusCode::OK, &discovery::document())),
-            Route::PutUnit(name) => self.put_unit(&name, request, is_own).await,
-            Route::DeleteUnit(name) => self.delete_unit(&name).await,
+            Route::PutUnit(name) => self.put_unit(&user, &name, request, is_own).await,
+            Route::DeleteUnit(name) => user.change("destroy unit", &name, self.delete_unit(&name)).await,
             Route::States(query) => self.states(query).await,
             Route::State(name) => self.state(&name).await,
             Route::Machines(token) => self.machines(token).await,
-            Route::PatchMachines => self.patch_machines(request).await,
+            Route::PatchMachines => self.patch_machines(&user, request).await,
             Route::Cordons => Ok(json(StatusCode::OK, &cordon::cordons(&self.cluster().await?))),
             Route::Cordon(which) => {
                 let gone = || ApiError::new(404, "machine is not cordoned");
@@ -122,9 +125,13 @@ impl Api {
                 let cordon = cordon::cordon(&self.cluster().await?, machine).ok_or_else(gone)?;
                 Ok(json(StatusCode::OK, &cordon))
             }
-            Route::PutCordon(which) => self.put_cordon(which, request).await,
+            Route::PutCordon(which) => {
+                user.change("cordon", &self.machine(which).to_string(), self.put_cordon(which, request)).await
+            }
             Route::DeleteCordon(which) => {
-                self.store.commit(&txn::uncordon(self.machine(which))).await.map_err(no_store)?;
+                let machine = self.machine(which);
+                let uncordon = async { self.store.commit(&txn::uncordon(machine)).await.map_err(no_store) };
+                user.change("uncordon", &machine.to_string(), uncordon).await?;
                 Ok(empty(StatusCode::NO_CONTENT))
             }
             Route::Journal(name, wanted) if self.is_here(&name) => {
@@ -211,6 +218,7 @@ impl Api {
 
     async fn put_unit(
         &self,
+        user: &User,
         name: &str,
         request: Request<Incoming>,
         is_own: bool,
@@ -220,13 +228,18 @@ impl Api {
             read_body(request.into_body()).await.map_err(|error| ApiError::new(400, error.to_string()))?;
         let body: api::Unit = from_json(&body)
             .map_err(|error| ApiError::new(400, format!("unable to decode body: {error}")))?;
+        let operation = format!("set unit {}", body.desired_state);
+        user.change(&operation, name, self.set_unit(name, &body, is_own)).await
+    }
+
+    async fn set_unit(&self, name: &str, body: &api::Unit, is_own: bool) -> Result<Response<Body>, ApiError> {
         for _ in 0..MAX_ATTEMPTS {
             let existing = match name.parse::<UnitName>() {
                 Ok(name) => self.existing(&name).await?,
                 // The judge says what is wrong with the name.
                 Err(_) => Existing::default(),
             };
-            let (txn, status) = match judge_put(name, &body, existing)? {
+            let (txn, status) = match judge_put(name, body, existing)? {
                 Put::Created(txn) => (txn, StatusCode::CREATED),
                 Put::Changed(txn) => (txn, StatusCode::NO_CONTENT),
                 Put::Unchanged => return Ok(empty(StatusCode::NO_CONTENT)),
@@ -289,9 +302,11 @@ impl Api {
 
     async fn machines(&self, token: Option<String>) -> Result<Response<Body>, ApiError> {
         let page = self.page(token)?;
-        let (machines, next_page_token) = page.cut(api::machines(&self.machine_records().await?));
+        let cluster = self.machine_records().await?;
+        let (machines, next_page_token) = page.cut(api::machines(&cluster));
         let mut response = json(StatusCode::OK, &MachinePage { machines, next_page_token });
-        if self.config.pass.is_none() {
+        let alive = cluster.machines().keys().copied().collect();
+        if people::is_open(&self.store.client(), &self.config, &alive).await.map_err(no_store)? {
             response.headers_mut().insert(OPEN, HeaderValue::from_static("1"));
         }
         Ok(response)
@@ -306,7 +321,11 @@ impl Api {
         Ok(Cluster::from_entries(self.store.read_together(&places).await.map_err(no_store)?.entries))
     }
 
-    async fn patch_machines(&self, request: Request<Incoming>) -> Result<Response<Body>, ApiError> {
+    async fn patch_machines(
+        &self,
+        user: &User,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, ApiError> {
         is_json(&request)?;
         let body =
             read_body(request.into_body()).await.map_err(|error| ApiError::new(400, error.to_string()))?;
@@ -314,7 +333,9 @@ impl Api {
             .map_err(|error| ApiError::new(400, format!("unable to decode body: {error}")))?;
         let patches = patches.iter().map(Patch::change).collect::<Result<Vec<_>, _>>()?;
         for (machine, key, value) in patches {
-            self.set_metadata(machine, &key, &value).await?;
+            let operation = if value.is_some() { "set metadata" } else { "remove metadata" };
+            user.change(operation, &format!("{machine} {key}"), self.set_metadata(machine, &key, &value))
+                .await?;
         }
         Ok(empty(StatusCode::NO_CONTENT))
     }
@@ -418,18 +439,6 @@ impl Api {
             }
         }
         Ok(response)
-    }
-}
-
-/// Whether somebody with this role may send a request with this method.
-fn admit(role: Option<Role>, method: &Method) -> Result<(), ApiError> {
-    match role {
-        Some(role) if role.may_ask(*method != Method::GET) => Ok(()),
-        Some(Role::Viewer) => Err(ApiError::new(403, "a viewer sees everything and changes nothing")),
-        Some(_) | None => {
-            let text = "this cluster is closed: show a file that `proa-key person` has made for a viewer or an operator";
-            Err(ApiError::new(403, text))
-        }
     }
 }
 

@@ -38,4 +38,5 @@ mod systemd;
 mod units_dir;
 
 pub use api::{EXIT_STATUS, OPEN, OWN_CLIENT};
+pub use original::ORIGINAL_PREFIX;
 pub use serve::{Failed, run};

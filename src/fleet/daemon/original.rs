@@ -12,6 +12,9 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 
+/// The v2 directory in which the original fleet keeps its registry.
+pub const ORIGINAL_PREFIX: &str = "/_coreos.com/";
+
 /// A unit each, below `job` by its name. Source: the original's `registry/job.go`.
 const JOBS: &str = "/v2/keys/_coreos.com/fleet/job";
 

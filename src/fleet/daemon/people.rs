@@ -1,60 +1,133 @@
-//! Who was shut out of a closed cluster: from the store to the doors of this machine.
+//! Users of fleetd's API: what each role may do, the audit log, and whether the cluster requires
+//! authentication at all.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use proa_base::file;
-use proa_etcd_client::{Client, Error, WatchItem, api::etcdserverpb::RangeRequest, prefix_range};
-use proa_key::{OUT_PREFIX, ShutOut};
-use proa_net::tls::{Pass, out_file};
-use tokio::time::sleep;
+use http::{Method, Request};
+use proa_base::audit::Entry;
+use proa_base::ids::MachineId;
+use proa_etcd_client::api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use proa_etcd_client::{Client, Error, identities, prefix_range};
+use proa_fleet_model::api::ApiError;
+use proa_key::{OPEN_PREFIX, Role};
+use proa_net::tls::{Guest, Pass, read_keys};
 
-/// Between two attempts to reach a store that did not answer.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+use crate::config::Config;
 
-/// Keeps this machine's list like the store's until the task is dropped.
-pub async fn run(client: Client, pass: Pass) {
-    let path = out_file(pass.file());
-    let mut told = false;
-    loop {
-        let ended = follow(&client, &path).await;
-        if let Err(why) = ended
-            && !std::mem::replace(&mut told, true)
-        {
-            tracing::warn!("cannot learn who was shut out, trying again: {why}");
+/// Between two reads of the key file.
+const KEY_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The sender of a request.
+pub struct User {
+    role: Option<Role>,
+    /// Empty at the local socket and in a cluster without a key.
+    name: String,
+}
+
+impl User {
+    pub fn of<B>(request: &Request<B>) -> Self {
+        let name = request.extensions().get::<Guest>().and_then(|guest| guest.name.clone());
+        Self { role: request.extensions().get().copied(), name: name.unwrap_or_default() }
+    }
+
+    fn entry<'a>(&'a self, operation: &'a str, object: &'a str) -> Entry<'a> {
+        Entry {
+            user: &self.name,
+            role: self.role.map_or("anonymous", Role::as_str),
+            operation,
+            object: object.as_bytes(),
         }
-        sleep(RETRY_PAUSE).await;
+    }
+
+    /// Checks that the user's role allows a request with this method, and logs a refusal.
+    pub fn admit(&self, method: &Method, path: &str) -> Result<(), ApiError> {
+        let text = match self.role {
+            Some(role) if role.may_ask(*method != Method::GET) => return Ok(()),
+            Some(Role::Viewer) => "a viewer sees everything and changes nothing",
+            Some(_) | None => {
+                "this cluster is closed: show a file that `proa-key person` has made for a viewer or an operator"
+            }
+        };
+        self.entry(method.as_str(), path).refused("permission denied");
+        Err(ApiError::new(403, text))
+    }
+
+    /// Makes a change and logs it. A client that disconnects cancels the future, but perhaps not the
+    /// write, so that is logged with an unknown result.
+    pub async fn change<T>(
+        &self,
+        operation: &str,
+        object: &str,
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let entry = self.entry(operation, object);
+        let mut unknown = UnknownResult(Some(entry));
+        let result = work.await;
+        match &result {
+            Ok(_) => entry.changed(),
+            // The status alone: the text may quote the request.
+            Err(error) if error.code < 500 => entry.refused(&format!("status {}", error.code)),
+            Err(_) => return result,
+        }
+        unknown.0 = None;
+        result
     }
 }
 
-/// Writes the list down, and returns when it is another one.
-async fn follow(client: &Client, path: &Path) -> Result<(), String> {
-    let (revision, out) = read(client).await.map_err(|error| error.to_string())?;
-    let text = out.render();
-    if std::fs::read_to_string(path).unwrap_or_default() != text {
-        file::replace_secret(path, text.as_bytes())
-            .map_err(|error| format!("{}: {error}", path.display()))?;
-    }
-    let (key, end) = prefix_range(OUT_PREFIX.as_bytes());
-    let mut watch = client.watch(key, end, revision + 1);
-    loop {
-        match watch.next().await {
-            Some(WatchItem::Begun { .. } | WatchItem::Progress { .. }) => {}
-            Some(WatchItem::Events { .. } | WatchItem::Compacted { .. }) => return Ok(()),
-            Some(WatchItem::Refused(error)) => return Err(error.to_string()),
-            None => return Err("the watch has ended".to_owned()),
-        }
+struct UnknownResult<'a>(Option<Entry<'a>>);
+
+impl Drop for UnknownResult<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|entry| entry.ended("unknown"));
     }
 }
 
-async fn read(client: &Client) -> Result<(i64, ShutOut), Error> {
-    let (key, range_end) = prefix_range(OUT_PREFIX.as_bytes());
-    let answer = client.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await?;
-    let one = |kv: &proa_etcd_client::api::mvccpb::KeyValue| {
-        let name = std::str::from_utf8(kv.key.strip_prefix(OUT_PREFIX.as_bytes())?).ok()?;
-        Some((name.to_owned(), std::str::from_utf8(&kv.value).ok()?.parse().ok()?))
+/// Follows revocations, and tells the cluster while this machine accepts clients without a key.
+pub async fn run(client: Client, pass: Pass, config: Arc<Config>) {
+    let publish = async {
+        let mut published = None;
+        loop {
+            let is_open = accepts_anybody(&config);
+            if published != Some(is_open) && mark(&client, config.machine_id, is_open).await.is_ok() {
+                published = Some(is_open);
+            }
+            tokio::time::sleep(KEY_POLL_INTERVAL).await;
+        }
     };
-    let out = answer.kvs.iter().filter_map(one).collect();
-    Ok((answer.header.map_or(0, |header| header.revision), ShutOut(out)))
+    futures_util::future::join(publish, identities::run(client.clone(), pass.file().to_owned())).await;
+}
+
+async fn mark(client: &Client, machine: MachineId, is_open: bool) -> Result<(), Error> {
+    let key = format!("{OPEN_PREFIX}{machine}").into();
+    match is_open {
+        true => client.put(PutRequest { key, ..PutRequest::default() }).await.map(drop),
+        false => {
+            client.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await.map(drop)
+        }
+    }
+}
+
+/// Whether this machine has no key, or one that is followed by `open`.
+fn accepts_anybody(config: &Config) -> bool {
+    config.pass.as_ref().is_none_or(|pass| read_keys(pass.file()).is_ok_and(|keys| keys.takes_open))
+}
+
+/// Whether this machine or one of `machines` accepts clients without a key. One is enough to make
+/// everybody root on all of them.
+pub async fn is_open(
+    client: &Client,
+    config: &Config,
+    machines: &BTreeSet<MachineId>,
+) -> Result<bool, Error> {
+    if accepts_anybody(config) {
+        return Ok(true);
+    }
+    let (key, range_end) = prefix_range(OPEN_PREFIX.as_bytes());
+    let marks =
+        client.range(RangeRequest { key, range_end, keys_only: true, ..RangeRequest::default() }).await?;
+    let machine = |key: &[u8]| std::str::from_utf8(key).ok()?.strip_prefix(OPEN_PREFIX)?.parse().ok();
+    let mut marked = marks.kvs.iter().filter_map(|kv| machine(&kv.key));
+    Ok(marked.any(|id: MachineId| id != config.machine_id && machines.contains(&id)))
 }

@@ -75,7 +75,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         tasks.spawn(http::serve(listener, door.clone(), move |request| Arc::clone(&api).answer(request)));
     }
     if let Some(pass) = config.pass.clone() {
-        tasks.spawn(people::run(store.client(), pass));
+        tasks.spawn(people::run(store.client(), pass, Arc::clone(&config)));
     }
     let (lease, lease_seen) = watch::channel(None);
     let (wanted, wanted_seen) = watch::channel(None);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proa_base::net;
-use proa_key::{MACHINE_HOST, Role, ShutOut, made_unix_s};
+use proa_key::{IdentityRecord, MACHINE_HOST, Role, ShutOut, made_unix_s};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::identities::{is_revoked, note_seen};
 use super::known::Known;
 use super::pass::{Pass, authorities, certified, own_name, read_keys, roots};
 use super::x509::Certificate;
@@ -85,6 +86,14 @@ pub async fn until_out(guest: Option<&Guest>) {
 }
 
 impl Guest {
+    /// The inventory's record of an operator, a viewer or an app.
+    fn record(&self) -> Option<IdentityRecord> {
+        let Why::Shown { made_unix_s, until_unix_s, .. } = self.why else { return None };
+        let name = self.name.clone().filter(|_| !matches!(self.role, Role::Machine | Role::Program))?;
+        let expires_unix_s = until_unix_s.try_into().ok()?;
+        Some(IdentityRecord { name, role: self.role, issued_unix_s: made_unix_s, expires_unix_s })
+    }
+
     fn may_stay(&self) -> bool {
         let open = self.door.0.get();
         match &self.why {
@@ -96,7 +105,8 @@ impl Guest {
                 let now = UnixTime::now().as_secs();
                 open.issuers.contains(issuer)
                     && i64::try_from(now).is_ok_and(|now| now <= *until_unix_s)
-                    && (is_machine || !open.out.has(name, *made_unix_s, now))
+                    && (is_machine
+                        || !(open.out.has(name, *made_unix_s, now) || is_revoked(name, *made_unix_s, now)))
             }
         }
     }
@@ -140,12 +150,13 @@ impl Door {
             if !guest.may_stay() {
                 return Err(refused(&format!("{} was shut out", guest.name.unwrap_or_default())));
             }
+            guest.record().into_iter().for_each(note_seen);
             return Ok((Stream::Tls(Box::new(stream.into())), guest));
         }
         let (role, why) = match &stream {
-            // Its file says who may dial.
-            Socket::Unix(_) => (Role::Machine, Why::Here),
-            Socket::Tcp(_) if open.takes_open => (Role::Machine, Why::Open),
+            _ if open.takes_open => (Role::Machine, Why::Open),
+            // It may be mounted into a container.
+            Socket::Unix(_) => (Role::Program, Why::Here),
             Socket::Tcp(_) if stream.is_from_here() => (Role::Program, Why::Here),
             Socket::Tcp(_) => {
                 if first.is_some_and(|first| first.is_ascii_uppercase()) {

@@ -7,6 +7,7 @@ pub mod der;
 mod door;
 mod error;
 mod fresh;
+pub mod identities;
 mod keys;
 mod known;
 mod name;

@@ -79,6 +79,9 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         Some((certificate, key)) => Some(ServerTls::new(certificate, key)?),
         None => None,
     };
+    if let Some(pass) = Pass::of_machine()? {
+        tokio::spawn(proa_etcd_client::identities::run(store.client.clone(), pass.file().to_owned()));
+    }
     let closed = Pass::of_machine()?.as_ref().map(Door::of).transpose()?;
     let api_tls = closed.map(ServerTls::Closed).or_else(|| tls.clone());
     let public = listen(&config.listen).await?;

@@ -20,7 +20,7 @@ const PAGE_RECORDS: i64 = 100;
 /// The records of one update server, or of several that serve together.
 #[derive(Clone)]
 pub struct Store {
-    client: Client,
+    pub(crate) client: Client,
     prefix: String,
 }
 

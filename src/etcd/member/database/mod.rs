@@ -24,6 +24,7 @@ mod error;
 mod events;
 mod filling;
 mod memory;
+mod merge;
 mod names;
 mod newest;
 mod nodes;

@@ -11,11 +11,19 @@ use super::{Database, DatabaseError, DatabaseView, Size, Staged};
 pub trait StoredView: View + Send + Sync {
     /// How large the database is now, not at the view's instant.
     fn size(&self) -> Size;
+
+    /// Merges recent writes into older data, which frees what they replace or delete. Writes that are
+    /// still in memory are included if they exceed `least_bytes`. Blocks for a flush and up to a second.
+    fn merge_recent(&self, _least_bytes: u64) {}
 }
 
 impl StoredView for DatabaseView {
     fn size(&self) -> Size {
         DatabaseView::size(self)
+    }
+
+    fn merge_recent(&self, least_bytes: u64) {
+        self.database().merge_recent(least_bytes);
     }
 }
 

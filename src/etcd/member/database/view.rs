@@ -46,6 +46,11 @@ impl DatabaseView {
         Self { state: Arc::new(State { seeker: Mutex::default(), snapshot, write, open }) }
     }
 
+    /// The database itself, as it is now.
+    pub(super) fn database(&self) -> &Open {
+        &self.state.open
+    }
+
     /// How large the database is now, not at the view's instant; cheap.
     pub fn size(&self) -> Size {
         self.state.open.size()

@@ -4,6 +4,9 @@
 //! this module finds out who they are: by a token in the metadata field
 //! `token` or `authorization`, else by the name in their TLS certificate.
 
+mod app_quota;
+pub(crate) mod audit;
+mod connection;
 mod jwt;
 mod passwords;
 mod pem;
@@ -16,11 +19,13 @@ use proa_etcd_api::EtcdError;
 use proa_etcd_api::command::auth_change::Change;
 use proa_etcd_api::command::{AuthChange, Command, Requester, TokenGrant, command::Op};
 use proa_etcd_member::node::{Node, ReadView};
-use proa_etcd_store::{AuthState, Bounds, Need, authorise};
+use proa_etcd_store::{AuthState, Bounds, Need, Reply, authorise};
 use proa_net::tls::server::ClientName;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request};
 
+pub(crate) use app_quota::AppQuota;
+pub(crate) use connection::Connection;
 pub use jwt::{Jwt, JwtOptions};
 use passwords::Passwords;
 pub use passwords::TooLong;
@@ -128,8 +133,8 @@ pub struct Auth {
     /// Instead of `tokens`, when tokens are signed.
     jwt: Option<Arc<Jwt>>,
     passwords: Arc<Passwords>,
-    /// What a whole connection is held to, whoever its requests are of.
-    bounds: Option<Arc<Bounds>>,
+    /// The client of the connection that this serves.
+    connection: Connection,
 }
 
 impl Auth {
@@ -139,22 +144,27 @@ impl Auth {
         let known = Arc::clone(&tokens);
         node.set_token_sink(Box::new(move |granted| known.add(granted)));
         let (jwt, passwords) = (jwt.map(Arc::new), Arc::new(Passwords::new(config.bcrypt_cost)));
-        Arc::new(Self { node: node.clone(), tokens, jwt, passwords, bounds: None })
+        Arc::new(Self { node: node.clone(), tokens, jwt, passwords, connection: Connection::default() })
     }
 
-    /// The same for a connection that is held to `bounds`.
-    pub fn within(&self, bounds: Arc<Bounds>) -> Arc<Self> {
-        Arc::new(Self { bounds: Some(bounds), ..self.clone() })
+    /// The same for the requests of one connection.
+    pub(crate) fn for_connection(&self, connection: Connection) -> Arc<Self> {
+        Arc::new(Self { connection, ..self.clone() })
+    }
+
+    /// The client of the connection that this serves.
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.connection
     }
 
     /// What the connection is held to, if anything.
     pub fn bounds(&self) -> Option<&Bounds> {
-        self.bounds.as_deref()
+        self.connection.bounds.as_deref()
     }
 
     /// Whether requests are asked for anything, as of the state of `now`.
     pub fn judges(&self, now: &ReadView) -> bool {
-        self.bounds.is_some() || now.auth.is_enabled()
+        self.bounds().is_some() || now.auth.is_enabled()
     }
 
     /// Who asks. Nobody in particular, while authentication is off.
@@ -165,14 +175,23 @@ impl Auth {
         if !self.node.is_auth_enabled() {
             return Ok(Requester::default());
         }
-        match (&credentials.token, &credentials.name) {
-            (Some(token), _) => self.owner(token).await,
-            (None, Some(ClientName(name))) => {
-                let auth_revision = self.node.view().auth.revision();
-                Ok(Requester { user: name.clone(), auth_revision, is_member: false })
-            }
-            (None, None) => Ok(Requester::default()),
+        if let Some(token) = &credentials.token {
+            let refused = |error: &EtcdError| {
+                self.connection.actor("").refused(&("authenticate", Vec::new()), error.text());
+            };
+            return self.owner(token).await.inspect_err(refused);
         }
+        let auth = &self.node.view().auth;
+        let named = |ClientName(name): &ClientName| Requester {
+            user: name.clone(),
+            auth_revision: auth.revision(),
+            is_member: false,
+        };
+        Ok(self
+            .connection
+            .implied_user(auth)
+            .or_else(|| credentials.name.as_ref().map(named))
+            .unwrap_or_default())
     }
 
     async fn owner(&self, token: &str) -> Result<Requester, EtcdError> {
@@ -201,10 +220,22 @@ impl Auth {
     /// # Errors
     /// As [`authorise`].
     pub fn admit(&self, by: &Requester, needs: &[Need<'_>], now: &ReadView) -> Result<Requester, EtcdError> {
+        let refused =
+            |error: &EtcdError| self.connection.actor(&by.user).refused(&audit::needed(needs), error.text());
+        self.check(by, needs, now).inspect_err(refused)
+    }
+
+    /// [`Auth::admit`] for a caller that logs refusals itself.
+    pub(crate) fn check(
+        &self,
+        by: &Requester,
+        needs: &[Need<'_>],
+        now: &ReadView,
+    ) -> Result<Requester, EtcdError> {
         // Who was identified a moment ago is so still, unless the password was
         // changed: no reason to send a client back for a new revision.
         let by = renewed(by, &now.auth).unwrap_or_else(|| by.clone());
-        if let Some(bounds) = &self.bounds {
+        if let Some(bounds) = self.bounds() {
             bounds.check(needs, &now.view)?;
         }
         authorise(&now.auth, &by, needs, &now.view).map(|()| by)
@@ -214,24 +245,68 @@ impl Auth {
     ///
     /// # Errors
     /// As [`Auth::admit`] and [`Node::propose_for`].
-    pub async fn propose(&self, by: &Requester, op: Op) -> Result<proa_etcd_store::Reply, EtcdError> {
-        if self.bounds.is_none() && !self.node.is_auth_enabled() {
+    pub async fn propose(&self, by: &Requester, op: Op) -> Result<Reply, EtcdError> {
+        let is_audited = match op {
+            Op::Auth(_) | Op::Alarm(_) => self.connection.is_administration_audited(&by.user),
+            _ => self.connection.is_audited(&by.user),
+        };
+        if !is_audited && self.bounds().is_none() && !self.node.is_auth_enabled() {
             return self.node.propose(Command { op: Some(op) }).await;
         }
+        // Boxed, to keep the future of the path above small.
+        Box::pin(self.propose_checked(by, op, is_audited)).await
+    }
+
+    async fn propose_checked(&self, by: &Requester, op: Op, is_audited: bool) -> Result<Reply, EtcdError> {
+        let actor = self.connection.actor(&by.user);
+        let refused = |error: &EtcdError| actor.begin(audit::actions(&op, None)).refused(error.text());
+        let admit = || self.check(by, &proa_etcd_store::auth::needs::command(&op), &self.node.view());
+        let mut admitted = admit().inspect_err(refused)?;
+        let reservation = match &self.connection.quota {
+            Some(quota) => quota.reserve(&op).await.inspect_err(refused)?,
+            None => None,
+        };
+        let mut pending = is_audited.then(|| actor.begin(audit::actions(&op, None)));
         let mut tries_left = TRIES;
-        loop {
-            let by = {
-                let now = self.node.view();
-                self.admit(by, &proa_etcd_store::auth::needs::command(&op), &now)?
-            };
+        let answer = loop {
             tries_left -= 1;
-            match self.node.propose_for(Some(by), Command { op: Some(op.clone()) }).await {
+            match self.node.propose_for(Some(admitted), Command { op: Some(op.clone()) }).await {
                 // Users or permissions changed on the way: nothing was done,
                 // and the state here is now the one that it was refused by.
-                Err(EtcdError::AuthOldRevision) if tries_left > 0 => {}
-                answer => return answer,
+                Err(EtcdError::AuthOldRevision) if tries_left > 0 => match admit() {
+                    Ok(renewed) => admitted = renewed,
+                    Err(error) => break Err(error),
+                },
+                answer => break answer,
             }
+        };
+        if let (Some(pending), Ok(reply @ Reply::Txn(_))) = (&mut pending, &answer) {
+            pending.narrow(audit::actions(&op, Some(reply)));
         }
+        if let Some(pending) = pending {
+            pending.end(&answer);
+        }
+        if let Some(reservation) = reservation {
+            reservation.end(&answer);
+        }
+        answer
+    }
+
+    /// Performs an administrative request of the etcd user `login` that is no command of the log, and
+    /// records it in the audit log. The caller has authorized it.
+    pub(crate) async fn administer<T>(
+        &self,
+        login: &str,
+        action: audit::Action,
+        work: impl Future<Output = Result<T, EtcdError>>,
+    ) -> Result<T, EtcdError> {
+        if !self.connection.is_administration_audited(login) {
+            return work.await;
+        }
+        let pending = self.connection.actor(login).begin(vec![action]);
+        let result = work.await;
+        pending.end(&result);
+        result
     }
 
     /// Logs a user in: a token that every member knows.
@@ -240,6 +315,14 @@ impl Auth {
     /// [`EtcdError::AuthNotEnabled`], [`EtcdError::AuthFailed`],
     /// [`EtcdError::TooManyRequests`], those of [`Node::propose_for`].
     pub async fn authenticate(&self, user: &str, password: &str) -> Result<String, EtcdError> {
+        let token = self.grant_token(user, password).await;
+        if let Err(error @ EtcdError::AuthFailed) = &token {
+            self.connection.actor("").refused(&("authenticate", user.into()), error.text());
+        }
+        token
+    }
+
+    async fn grant_token(&self, user: &str, password: &str) -> Result<String, EtcdError> {
         self.node.linearizable().await?;
         let mut tries_left = TRIES;
         loop {

@@ -8,16 +8,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proa_base::settings::{Settings, Source};
-use proa_etcd_api::url::{self, Address};
+use proa_etcd_api::url::{self, Address, is_on_network};
 use proa_net::listener::Listen;
 use proa_net::tls::Pass;
 
 use crate::auth::{AuthConfig, TokenKind};
+use crate::guests::Protected;
 use crate::metrics::Detail;
 use crate::settings::{PROGRAM, Settled, is_weak_suite};
 use crate::visitors::Visitors;
 pub use start::{Cluster, Discovery, Fallback, Registration, SrvDomain, SrvRole, Start, V3Token};
-pub use tls::{PeerPlan, ServerPlan};
+pub use tls::{PeerPlan, ServerPlan, unauthenticated_ports};
 
 /// Space for data when `--quota-backend-bytes` is 0. Source: etcd's `DefaultQuotaBytes`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -110,6 +111,8 @@ pub struct Config {
     pub log_dir: Option<PathBuf>,
     /// `--cors` and `--host-whitelist`.
     pub visitors: Visitors,
+    /// The keys that apps and containers may not touch.
+    pub protected: Protected,
     /// What is odd about the settings, and allowed.
     pub warnings: Vec<String>,
 }
@@ -160,9 +163,11 @@ impl Config {
     /// # Errors
     /// As [`Self::new`].
     pub fn of_run(settled: &Settled, machine: &Machine) -> Result<Self, BadConfig> {
-        let config = Self::new(&settled.settings, machine);
+        let new =
+            |settings| Ok(Self { protected: settled.protected.clone(), ..Self::new(settings, machine)? });
+        let config: Result<Self, BadConfig> = new(&settled.settings);
         let (Err(error), Some(plain)) = (&config, &settled.without_variables) else { return config };
-        let Ok(mut plain) = Self::new(plain, machine) else { return config };
+        let Ok(mut plain) = new(plain) else { return config };
         plain.warnings.push(format!("{error}. So no ETCD_ variable counts beside the file of --config-file"));
         Ok(plain)
     }
@@ -243,6 +248,16 @@ impl Config {
         served.extend(settings.list("listen-client-http-urls"));
         let metrics_urls = settings.list("listen-metrics-urls");
         let both = [served.as_slice(), &metrics_urls].concat();
+        if machine.key.is_some() {
+            warnings.extend(tls::unauthenticated_ports(settings));
+        }
+        if client_key.is_some() {
+            warnings.extend(served.iter().filter(|url| !is_on_network(url)).map(|url| {
+                format!(
+                    "clients of {url} have the role app unless they present an identity or the cluster key"
+                )
+            }));
+        }
         Ok(Self {
             listen_metrics: tls::listens("listen-metrics-urls", &metrics_urls, reuse_port)?,
             metrics: match settings.get("metrics") {
@@ -295,6 +310,7 @@ impl Config {
             serves_json: settings.is_on("enable-grpc-gateway"),
             log_dir,
             visitors: Visitors::new(&settings.list("cors"), &settings.list("host-whitelist")),
+            protected: Protected::default(),
             warnings,
         })
     }

@@ -125,12 +125,42 @@ const OWN: [&str; 3] = ["cert-file", "trusted-ca-file", "auto-tls"];
 
 /// The file of the cluster's key, if that closes the port whose settings have this prefix.
 pub(super) fn key_file(settings: &Settings, prefix: &str, machine: &Machine) -> Option<PathBuf> {
-    let is_own = |name: &&str| {
+    let key = machine.key.as_ref().filter(|_| own_setting(settings, prefix).is_none());
+    key.map(|key| key.file.clone())
+}
+
+/// The setting that replaces the cluster key at the port whose settings have this prefix.
+fn own_setting(settings: &Settings, prefix: &str) -> Option<&'static str> {
+    OWN.into_iter().find(|name| {
         let value = settings.get(&format!("{prefix}{name}"));
         !value.is_empty() && !checks::FALSE.contains(&value)
+    })
+}
+
+/// A warning for each port at which certificate settings replace the cluster key and do not authenticate
+/// every client. Such a port gives everybody who reaches it full access to the store.
+pub fn unauthenticated_ports(settings: &Settings) -> Vec<String> {
+    let warning = |(names, flags): (&Names, &[&str])| {
+        let Names { prefix, kind, .. } = names;
+        let replaced_by = own_setting(settings, prefix)?;
+        let urls: Vec<String> = flags.iter().flat_map(|flag| settings.list(flag)).collect();
+        let is_plain = |text: &&String| url::parse(text).is_ok_and(|url| !url.encrypted);
+        let (why, remedy) = match urls.iter().find(is_plain) {
+            Some(url) => (format!("{url} has no TLS"), "use https:// URLs only".to_owned()),
+            None if file(settings, &format!("{prefix}trusted-ca-file")).is_none() => (
+                "no client certificate is required".to_owned(),
+                format!("set --{prefix}trusted-ca-file and --{}", names.client_cert_auth),
+            ),
+            None => return None,
+        };
+        Some(format!(
+            "the {kind} port is open: --{prefix}{replaced_by} replaces the cluster key there and {why}, so anybody \
+             who reaches it can become root on every machine; {remedy}, or remove --{prefix}{replaced_by}"
+        ))
     };
-    let key = machine.key.as_ref().filter(|_| !OWN.iter().any(is_own));
-    key.map(|key| key.file.clone())
+    let ports: [(&Names, &[&str]); 2] =
+        [(&CLIENTS, &["listen-client-urls", "listen-client-http-urls"]), (&PEERS, &["listen-peer-urls"])];
+    ports.into_iter().filter_map(warning).collect()
 }
 
 /// The plan for the client port; `None` when nothing closes it.

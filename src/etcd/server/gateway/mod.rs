@@ -3,8 +3,9 @@
 //!
 //! So there is nothing here that a service would have to know, and nothing that
 //! it checks can be gone around: a request carries the caller's token and
-//! never anything that was learned from its connection, for a proxy's
-//! certificate must not speak for those behind it (CVE-2018-16886).
+//! never the common name of its connection, for a proxy's certificate must not
+//! speak for those behind it (CVE-2018-16886). An identity of the cluster key is
+//! different: its role applies to the whole connection, in every protocol.
 //!
 //! Source: grpc-gateway 1.16 as etcd 3.5 uses it, for paths, status codes and
 //! the form of errors and streams.

@@ -1,5 +1,7 @@
 //! The members of the cluster.
 
+use proa_etcd_api::EtcdError;
+use proa_etcd_api::command::Requester;
 use proa_etcd_api::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
@@ -11,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::pb::cluster_server::Cluster;
 use super::{Front, refuse};
+use crate::auth::audit::{self, Action};
 
 #[tonic::async_trait]
 impl Cluster for Front {
@@ -18,9 +21,9 @@ impl Cluster for Front {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        self.admit_root(&request).await?;
+        let by = self.caller(&request).await?;
         let MemberAddRequest { peer_urls, is_learner } = request.into_inner();
-        let changed = self.change(MemberChange::Add { peer_urls, learner: is_learner }).await?;
+        let changed = self.change(&by, MemberChange::Add { peer_urls, learner: is_learner }).await?;
         Ok(Response::new(MemberAddResponse {
             header: Some(self.header(0)),
             member: Some(changed.member),
@@ -32,8 +35,8 @@ impl Cluster for Front {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        self.admit_root(&request).await?;
-        let members = self.change(MemberChange::Remove { id: request.into_inner().id }).await?.members;
+        let by = self.caller(&request).await?;
+        let members = self.change(&by, MemberChange::Remove { id: request.into_inner().id }).await?.members;
         Ok(Response::new(MemberRemoveResponse { header: Some(self.header(0)), members }))
     }
 
@@ -41,9 +44,9 @@ impl Cluster for Front {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        self.admit_root(&request).await?;
+        let by = self.caller(&request).await?;
         let MemberUpdateRequest { id, peer_urls } = request.into_inner();
-        let members = self.change(MemberChange::Update { id, peer_urls }).await?.members;
+        let members = self.change(&by, MemberChange::Update { id, peer_urls }).await?.members;
         Ok(Response::new(MemberUpdateResponse { header: Some(self.header(0)), members }))
     }
 
@@ -64,8 +67,8 @@ impl Cluster for Front {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        self.admit_root(&request).await?;
-        let members = self.change(MemberChange::Promote { id: request.into_inner().id }).await?.members;
+        let by = self.caller(&request).await?;
+        let members = self.change(&by, MemberChange::Promote { id: request.into_inner().id }).await?.members;
         Ok(Response::new(MemberPromoteResponse { header: Some(self.header(0)), members }))
     }
 }
@@ -78,7 +81,21 @@ impl Front {
         self.admit_now(&by, &[Need::Root])
     }
 
-    async fn change(&self, change: MemberChange) -> Result<MembersChanged, Status> {
-        self.node.change_members(change).await.map_err(refuse)
+    /// Authorizes, performs and logs a request that only root may make.
+    pub(super) async fn administer<T>(
+        &self,
+        by: &Requester,
+        action: Action,
+        work: impl Future<Output = Result<T, EtcdError>>,
+    ) -> Result<T, Status> {
+        if let Err(error) = self.auth.check(by, &[Need::Root], &self.node.view()) {
+            self.auth.connection().actor(&by.user).refused(&action, error.text());
+            return Err(refuse(error));
+        }
+        self.auth.administer(&by.user, action, work).await.map_err(refuse)
+    }
+
+    async fn change(&self, by: &Requester, change: MemberChange) -> Result<MembersChanged, Status> {
+        self.administer(by, audit::member_change(&change), self.node.change_members(change)).await
     }
 }

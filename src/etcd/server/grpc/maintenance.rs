@@ -110,7 +110,9 @@ impl Maintenance for Front {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.admit_root(&request).await?;
+        // It changes nothing, but hands out every key.
+        let by = self.caller(&request).await?;
+        self.administer(&by, ("request snapshot", Vec::new()), std::future::ready(Ok(()))).await?;
         let Ok(turn) = SNAPSHOTS.try_acquire() else {
             return Err(Status::resource_exhausted("etcdserver: too many snapshots are being sent"));
         };
@@ -129,8 +131,10 @@ impl Maintenance for Front {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        self.admit_root(&request).await?;
-        self.node.move_leader(request.into_inner().target_id).await.map_err(refuse)?;
+        let by = self.caller(&request).await?;
+        let target = request.into_inner().target_id;
+        self.administer(&by, ("move leader", format!("{target:x}").into()), self.node.move_leader(target))
+            .await?;
         // Without a header, as etcd.
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }

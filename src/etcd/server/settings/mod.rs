@@ -13,6 +13,7 @@ mod table;
 mod yaml;
 
 use crate::config::{Cluster, has_member};
+use crate::guests::Protected;
 pub(crate) use rules::{domain, is_weak_suite, label};
 pub use table::PROGRAM;
 
@@ -51,6 +52,9 @@ pub struct Settled {
     pub note: Option<String>,
     /// The same without the variables beside a file, for the case that they do not fit together.
     pub without_variables: Option<Settings>,
+    /// The keys that apps and containers may not touch. They follow from other programs' settings, so the
+    /// caller fills them in.
+    pub protected: Protected,
 }
 
 /// Where settings come from, but the file of `--config-file`.
@@ -80,7 +84,13 @@ pub fn settle_here(args: &[String], image_file: &Path) -> Result<Settled, Settin
         return settle_by(Path::new(path), &given, &layers);
     }
     let settings = layers.settle(&BTreeMap::new(), &env)?;
-    Ok(Settled { settings, warnings: Vec::new(), note: None, without_variables: None })
+    Ok(Settled {
+        settings,
+        warnings: Vec::new(),
+        note: None,
+        without_variables: None,
+        protected: Protected::default(),
+    })
 }
 
 impl Layers<'_> {
@@ -112,7 +122,7 @@ fn settle_by(path: &Path, given: &Settings, layers: &Layers<'_>) -> Result<Settl
     let beside = beside(&settings);
     let note = (!beside.is_empty()).then(|| format!("beside {shown}, these count: {}", beside.join(", ")));
     let without_variables = without_variables(first, &settings, layers)?;
-    Ok(Settled { settings, warnings, note, without_variables })
+    Ok(Settled { settings, warnings, note, without_variables, protected: Protected::default() })
 }
 
 /// The settings of a file and the flags beside it; none if a variable asks for a guard, for who did gets that or no member.

@@ -54,14 +54,19 @@ pub async fn answer(asked: Asked<'_>) -> Response<Body> {
     if !allowed.split(',').any(|method| method == asked.method.as_str()) {
         return reply::wrong_method(allowed);
     }
-    if !reads && !users::is_root(front, asked.v2, &asked.request).await {
+    let login = if reads { Some(String::new()) } else { users::root(front, asked.v2, &asked.request).await };
+    let Some(login) = login else {
         return reply::message(StatusCode::UNAUTHORIZED, "Insufficient credentials");
-    }
+    };
     let method = asked.method.clone();
     let body = match body::read(asked.request.into_body(), MAX_BODY_BYTES).await {
         Ok(body) => body,
         Err(_) => return reply::message(StatusCode::BAD_REQUEST, "Invalid JSON in request body."),
     };
+    let connection = front.auth.connection();
+    let operation = if method == Method::PUT { "v2 put auth" } else { "v2 delete auth" };
+    let is_audited = method != Method::GET && connection.is_administration_audited(&login);
+    let pending = is_audited.then(|| connection.actor(&login).begin(vec![(operation, rest.clone().into())]));
     let done = match (*parts.first().unwrap_or(&""), parts.get(1)) {
         ("enable", _) => switch(front, &method).await,
         ("users", None) => all_users(front),
@@ -76,6 +81,12 @@ pub async fn answer(asked: Asked<'_>) -> Response<Body> {
         }
         Refused::Store(error) => reply::refusal(&error),
     });
+    match (pending, response.status()) {
+        (Some(pending), status) if status.is_success() => pending.changed(),
+        (Some(pending), status) if status.is_client_error() => pending.refused(status.as_str()),
+        // After a timeout the result is unknown.
+        (pending, _) => drop(pending),
+    }
     reply::tell_cluster(response.headers_mut(), asked.v2);
     response
 }

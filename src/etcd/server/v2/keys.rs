@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use http::{Method as Verb, Response, StatusCode};
 use proa_etcd_api::EtcdError;
-use proa_etcd_api::command::{Command, V2Event, V2Write, command::Op, v2_event::Action};
+use proa_etcd_api::command::{Command, V2Event, V2Write, command::Op, v2_event::Action, v2_write::Kind};
 use proa_etcd_api::v2::request::{self, Method, Wish};
 use proa_etcd_api::v2::{V2Code, V2Error, json, path};
 use proa_etcd_store::{Reply, v2 as store};
@@ -14,6 +14,7 @@ use tonic::body::Body;
 
 use super::waiting::{self, Wanted};
 use super::{Asked, V2, body, internal, now_ns, reply, users};
+use crate::auth::audit;
 use crate::grpc::Front;
 use crate::metrics::SERVICE;
 
@@ -42,9 +43,17 @@ async fn perform(asked: Asked<'_>, method: Method) -> Result<Response<Body>, V2E
     let form = body::form(&head.method, &head.headers, head.uri.query(), body).await?;
     let request = request::parse(method, &target[b"/v2/keys".len()..], &form, now_ns())?;
     let key = permitted(&request.path, &target);
-    if !users::may(front, v2, &head, &key, request.recursive).await {
+    let is_in_bounds = front.auth.bounds().is_none_or(|bounds| match &request.wish {
+        Wish::Write(write) => bounds.may_write_node(write),
+        Wish::Get { .. } | Wish::Wait { .. } => bounds.may_read_node(&request.path),
+    });
+    let login =
+        if is_in_bounds { users::login(front, v2, &head, &key, request.recursive).await } else { None };
+    let Some(login) = login else {
+        let action = if let Wish::Write(write) = &request.wish { describe(write) } else { ("v2 read", key) };
+        users::log_refusal(front, &head.headers, &action);
         return Err(V2Error::of_request(V2Code::Unauthorized, "Insufficient credentials"));
-    }
+    };
     let (name, begun) = (name(method), Instant::now());
     let answer = match request.wish {
         Wish::Wait { recursive, stream, since } => {
@@ -57,7 +66,7 @@ async fn perform(asked: Asked<'_>, method: Method) -> Result<Response<Body>, V2E
         }
         Wish::Write(write) => {
             SERVICE.keys_over_http.received(name);
-            change(front, write, request.no_value_on_success).await
+            change(front, &login, write, request.no_value_on_success).await
         }
     };
     let refused = answer.as_ref().err().map(|error| error.code.status());
@@ -85,19 +94,72 @@ async fn read(
     if quorum {
         front.node.linearizable().await.map_err(internal)?;
     }
-    let (read, index) = get(front, path, recursive).await;
+    let (mut read, index) = get(front, path, recursive).await;
+    if let (Some(bounds), Ok(V2Event { node: Some(listing), .. })) = (front.auth.bounds(), &mut read) {
+        bounds.prune(listing);
+    }
     v2.counters.count_read(read.is_ok());
     Ok(told(front, &read?, index, false))
 }
 
 async fn change(
     front: &Arc<Front>,
+    login: &str,
     write: V2Write,
     no_value_on_success: bool,
 ) -> Result<Response<Body>, V2Error> {
-    let event = propose(front, write).await?;
+    let connection = front.auth.connection();
+    let event = match connection.quota.is_some() || connection.is_audited(login) {
+        true => Box::pin(propose_checked(front, login, write)).await?,
+        false => propose(front, write).await?,
+    };
     let index = event.node.as_ref().map_or(0, |node| node.modified_index);
     Ok(told(front, &event, index, no_value_on_success))
+}
+
+/// [`propose`] within the quota of apps, and with a line in the audit log for a user.
+async fn propose_checked(front: &Arc<Front>, login: &str, write: V2Write) -> Result<Arc<V2Event>, V2Error> {
+    let connection = front.auth.connection();
+    let (actor, action) = (connection.actor(login), describe(&write));
+    let op = Op::V2Write(write);
+    let reserved = match &connection.quota {
+        Some(quota) => quota.reserve(&op).await,
+        None => Ok(None),
+    };
+    let reservation = reserved.inspect_err(|error| actor.refused(&action, error.text())).map_err(internal)?;
+    let operation = action.0;
+    let pending = connection.is_audited(login).then(|| actor.begin(vec![action]));
+    let reply = submit(front, op).await;
+    if let Some(reservation) = reservation {
+        reservation.end(&reply);
+    }
+    match (pending, &reply) {
+        (None, _) => {}
+        (Some(pending), Ok(Reply::V2(Err(error)))) => pending.refused(&format!("{:?}", error.code)),
+        (Some(mut pending), Ok(Reply::V2(Ok(event)))) => {
+            // The store chooses the name of a node that is created in order.
+            pending.narrow(event.node.iter().map(|node| (operation, shown(&node.key))).collect());
+            pending.changed();
+        }
+        (Some(pending), reply) => pending.end(reply),
+    }
+    event_of(reply)
+}
+
+fn describe(write: &V2Write) -> audit::Action {
+    let operation = match write.kind() {
+        Kind::Set => "v2 set",
+        Kind::Create | Kind::CreateInOrder => "v2 create",
+        Kind::Update | Kind::CompareAndSwap => "v2 update",
+        Kind::Delete if write.recursive => "v2 delete recursively",
+        Kind::Delete | Kind::CompareAndDelete => "v2 delete",
+    };
+    (operation, shown(&write.path))
+}
+
+/// A whole path as clients see it.
+fn shown(at: &[u8]) -> Vec<u8> {
+    at.strip_prefix(path::KEYS).unwrap_or(at).to_vec()
 }
 
 /// The key that permissions are compared with. As it is asked for: with a slash at
@@ -124,15 +186,22 @@ pub async fn get(front: &Arc<Front>, path: Vec<u8>, recursive: bool) -> (Result<
 
 /// Has a change agreed on.
 pub async fn propose(front: &Arc<Front>, write: V2Write) -> Result<Arc<V2Event>, V2Error> {
-    let op = Op::V2Write(write);
+    event_of(submit(front, Op::V2Write(write)).await)
+}
+
+async fn submit(front: &Front, op: Op) -> Result<Reply, EtcdError> {
     if front.space.is_low() && proa_etcd_store::takes_space(&op) {
-        return Err(internal(EtcdError::NoSpace));
+        return Err(EtcdError::NoSpace);
     }
     let command = Command { op: Some(op) };
     if command.encoded_len() > front.limits.request_bytes {
-        return Err(internal(EtcdError::RequestTooLarge));
+        return Err(EtcdError::RequestTooLarge);
     }
-    match front.node.propose(command).await.map_err(internal)? {
+    front.node.propose(command).await
+}
+
+fn event_of(reply: Result<Reply, EtcdError>) -> Result<Arc<V2Event>, V2Error> {
+    match reply.map_err(internal)? {
         Reply::V2(done) => done,
         other => {
             let why = format!("unexpected answer of the store: {other:?}");

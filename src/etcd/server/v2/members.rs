@@ -12,6 +12,7 @@ use proa_etcd_member::node::{MemberChange, MembersChanged};
 use tonic::body::Body;
 
 use super::{Asked, body, reply, users};
+use crate::auth::audit;
 use crate::grpc::Front;
 
 /// The largest body: a few URLs.
@@ -35,18 +36,22 @@ pub async fn answer(asked: Asked<'_>) -> Response<Body> {
         return reply::wrong_method("GET,POST,DELETE,PUT");
     }
     let front = asked.front;
-    if asked.method != Method::GET && !users::is_root(front, asked.v2, &asked.request).await {
+    let login = match asked.method {
+        Method::GET => Some(String::new()),
+        _ => users::root(front, asked.v2, &asked.request).await,
+    };
+    let Some(login) = login else {
         return reply::message(StatusCode::UNAUTHORIZED, "Insufficient credentials");
-    }
+    };
     let rest = asked.path[b"/v2/members".len()..].to_vec();
     let rest = String::from_utf8_lossy(rest.strip_prefix(b"/").unwrap_or(&rest)).into_owned();
     let mut response = match asked.method {
         Method::GET => list(front, &rest),
-        Method::POST => add(front, *asked.request).await,
+        Method::POST => add(front, &login, *asked.request).await,
         _ if rest.is_empty() => reply::words(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
         method => match u64::from_str_radix(&rest, 16) {
-            Ok(id) if method == Method::DELETE => remove(front, id).await,
-            Ok(id) => update(front, id, *asked.request).await,
+            Ok(id) if method == Method::DELETE => remove(front, &login, id).await,
+            Ok(id) => update(front, &login, id, *asked.request).await,
             Err(_) => unknown(&rest),
         },
     };
@@ -77,33 +82,42 @@ fn list(front: &Arc<Front>, rest: &str) -> Response<Body> {
     }
 }
 
-async fn add(front: &Arc<Front>, request: http::Request<Incoming>) -> Response<Body> {
+async fn add(front: &Arc<Front>, login: &str, request: http::Request<Incoming>) -> Response<Body> {
     let peer_urls = match peer_urls(request).await {
         Ok(peer_urls) => peer_urls,
         Err((status, why)) => return reply::message(status, &why),
     };
-    match front.node.change_members(MemberChange::Add { peer_urls, learner: false }).await {
+    match change(front, login, MemberChange::Add { peer_urls, learner: false }).await {
         Ok(MembersChanged { member, .. }) => reply::json(StatusCode::CREATED, told(&member)),
         Err(error) => refused(front, error, 0),
     }
 }
 
-async fn remove(front: &Arc<Front>, id: u64) -> Response<Body> {
-    match front.node.change_members(MemberChange::Remove { id }).await {
+async fn remove(front: &Arc<Front>, login: &str, id: u64) -> Response<Body> {
+    match change(front, login, MemberChange::Remove { id }).await {
         Ok(_) => done(),
         Err(error) => refused(front, error, id),
     }
 }
 
-async fn update(front: &Arc<Front>, id: u64, request: http::Request<Incoming>) -> Response<Body> {
+async fn update(
+    front: &Arc<Front>,
+    login: &str,
+    id: u64,
+    request: http::Request<Incoming>,
+) -> Response<Body> {
     let peer_urls = match peer_urls(request).await {
         Ok(peer_urls) => peer_urls,
         Err((status, why)) => return reply::message(status, &why),
     };
-    match front.node.change_members(MemberChange::Update { id, peer_urls }).await {
+    match change(front, login, MemberChange::Update { id, peer_urls }).await {
         Ok(_) => done(),
         Err(error) => refused(front, error, id),
     }
+}
+
+async fn change(front: &Front, login: &str, change: MemberChange) -> Result<MembersChanged, EtcdError> {
+    front.auth.administer(login, audit::member_change(&change), front.node.change_members(change)).await
 }
 
 fn done() -> Response<Body> {

@@ -16,6 +16,7 @@ use proa_etcd_store::v2 as store;
 use sha2::{Digest as _, Sha256};
 
 use super::{V2, now_ns};
+use crate::auth::audit::Action;
 use crate::grpc::Front;
 
 /// Proven passwords that are remembered: bcrypt takes some 60 ms, and every
@@ -82,46 +83,75 @@ fn read<T>(front: &Front, below: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Re
     }
 }
 
-/// Whether a request may do what only root may.
+/// Whether the cluster key makes the request root's, whatever v2's users say. As in v3, a client that logs
+/// in is that user instead.
+fn is_root_by_key(front: &Front, headers: &HeaderMap) -> bool {
+    front.auth.connection().is_root() && !(is_enabled(front) && headers.contains_key(header::AUTHORIZATION))
+}
+
+/// The v2 user of a request that may do what only root may, empty if it needs none; `None` if it is
+/// refused, which is logged.
 ///
 /// While v2 has no users of its own but v3 has, nobody can prove by v2 to be
 /// root: the back door stays shut.
-pub async fn is_root(front: &Front, v2: &V2, request: &Request<Incoming>) -> bool {
-    if front.auth.bounds().is_some() {
-        return false;
+pub async fn root(front: &Front, v2: &V2, request: &Request<Incoming>) -> Option<String> {
+    let login = if front.auth.bounds().is_some() {
+        None
+    } else if is_root_by_key(front, request.headers()) {
+        Some(String::new())
+    } else if !is_enabled(front) {
+        (!front.node.is_auth_enabled()).then(String::new)
+    } else {
+        let user = proven_user(front, v2, request.headers()).await;
+        user.filter(|user| user.roles.iter().any(|role| role == ROOT)).map(|user| user.user)
+    };
+    if login.is_none() {
+        log_refusal(front, request.headers(), &("v2 administer", request.uri().path().into()));
     }
-    if !is_enabled(front) {
-        return !front.node.is_auth_enabled();
-    }
-    match proven_user(front, v2, request.headers()).await {
-        Some(user) => user.roles.iter().any(|role| role == ROOT),
-        None => false,
-    }
+    login
 }
 
-/// Whether a request may work on a key, given without `/1`.
-pub async fn may(front: &Front, v2: &V2, head: &http::request::Parts, key: &[u8], recursive: bool) -> bool {
+/// Logs a request that lacks permission, with the user that it claims to be.
+pub fn log_refusal(front: &Front, headers: &HeaderMap, action: &Action) {
+    let reason = match credentials(headers) {
+        Some((name, _)) => format!("insufficient credentials for {name}"),
+        None => "insufficient credentials".to_owned(),
+    };
+    front.auth.connection().actor("").refused(action, &reason);
+}
+
+/// The v2 user of a request that may work on a key, given without `/1`: empty if it needs none; `None` if
+/// it is refused. The connection's bounds are the caller's to check.
+pub async fn login(
+    front: &Front,
+    v2: &V2,
+    head: &http::request::Parts,
+    key: &[u8],
+    recursive: bool,
+) -> Option<String> {
     let access = match head.method {
         Method::GET | Method::HEAD => Access::Read,
         _ => Access::Write,
     };
-    if front.auth.bounds().is_some_and(|bounds| !bounds.has_node(key, access == Access::Write)) {
-        return false;
-    }
     if !is_enabled(front) {
-        return true;
+        // After `auth enable` a program needs a user, and v2 has none to offer.
+        let needs_user =
+            front.auth.connection().role == Some(proa_key::Role::Program) && front.node.is_auth_enabled();
+        return (!needs_user).then(String::new);
+    }
+    if is_root_by_key(front, &head.headers) {
+        return Some(String::new());
     }
     let allows = |name: &str, recursive| {
         role(front, name).ok().flatten().is_some_and(|role| role.may(key, access, recursive))
     };
     if !head.headers.contains_key(header::AUTHORIZATION) {
         // Source: etcd asks of a guest only the right to the key itself.
-        return allows(GUEST, false);
+        return allows(GUEST, false).then(String::new);
     }
-    match proven_user(front, v2, &head.headers).await {
-        Some(user) => user.roles.iter().any(|name| allows(name, recursive)),
-        None => false,
-    }
+    let user = proven_user(front, v2, &head.headers).await?;
+    let is_allowed = user.roles.iter().any(|name| allows(name, recursive));
+    is_allowed.then_some(user.user)
 }
 
 /// The user who has proven to be one.

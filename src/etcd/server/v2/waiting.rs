@@ -10,7 +10,7 @@ use http::{Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use proa_etcd_api::command::V2Event;
-use proa_etcd_api::v2::{V2Code, V2Error, json, path};
+use proa_etcd_api::v2::{V2Code, V2Error, json};
 use proa_etcd_store::v2::{self as store, Past, Watch};
 use tonic::body::Body;
 
@@ -115,8 +115,7 @@ impl Waiting {
     /// Keeps an event for the client, if its connection may see that node.
     fn offer(&mut self, event: &V2Event) {
         let key = event.node.as_ref().map(|node| node.key.as_ref()).unwrap_or_default();
-        let key: &[u8] = key.strip_prefix(path::KEYS).unwrap_or(key);
-        if self.front.auth.bounds().is_none_or(|bounds| bounds.has_node(key, false)) {
+        if self.front.auth.bounds().is_none_or(|bounds| bounds.may_read_node(key)) {
             self.ready.push_back(json::keys_event(event, false).into());
         }
     }

@@ -1,6 +1,8 @@
 //! What may be touched through one door of the store, whoever comes in by it.
 
 use proa_etcd_api::EtcdError;
+use proa_etcd_api::command::{V2Node, V2Write, v2_write::Kind};
+use proa_etcd_api::v2::path;
 
 use super::authorise::strays;
 use super::needs::{KeyRange, Need};
@@ -13,24 +15,29 @@ use crate::view::View;
 pub struct Bounds {
     reads: Ranges,
     writes: Ranges,
+    /// Protected directories of the v2 tree, as whole and clean paths.
+    directories: Vec<Vec<u8>>,
 }
 
 impl Bounds {
     /// Every key may be read, and nothing changed.
     pub fn reading() -> Self {
-        Self { reads: Ranges::merged([KeyRange::ALL].into_iter()), writes: Ranges::default() }
+        let reads = Ranges::merged([KeyRange::ALL].into_iter());
+        Self { reads, writes: Ranges::default(), directories: Vec::new() }
     }
 
     /// Every key may be read and written but those that begin with one of `prefixes`, each
-    /// of which ends with a slash.
-    pub fn without(prefixes: &[String]) -> Self {
+    /// of which ends with a slash. The v2 tree is restricted by these and by `v2_prefixes`.
+    pub fn without(prefixes: &[String], v2_prefixes: &[String]) -> Self {
         // The byte behind the slash ends the range.
         let ends: Vec<String> =
             prefixes.iter().map(|prefix| format!("{}0", prefix.trim_end_matches('/'))).collect();
         let ranges = prefixes.iter().zip(&ends);
         let ranges = ranges.map(|(prefix, end)| KeyRange::new(prefix.as_bytes(), end.as_bytes()));
         let rest = Ranges::merged(ranges).rest();
-        Self { reads: rest.clone(), writes: rest }
+        let directory = |prefix: &String| path::clean(&[path::KEYS, b"/", prefix.as_bytes()].concat());
+        let directories = prefixes.iter().chain(v2_prefixes).map(directory).collect();
+        Self { reads: rest.clone(), writes: rest, directories }
     }
 
     /// Lets a request in that needs this. What only root may do is outside of all bounds.
@@ -50,11 +57,34 @@ impl Bounds {
         if needs.iter().all(is_inside) { Ok(()) } else { Err(EtcdError::PermissionDenied) }
     }
 
-    /// Whether a node of the v2 tree may be read, or written, with all that is below it.
-    pub fn has_node(&self, path: &[u8], is_write: bool) -> bool {
-        let allowed = if is_write { &self.writes } else { &self.reads };
-        let below = [path, b"/"].concat();
-        allowed.cover(KeyRange::key(path)) && allowed.cover(KeyRange::key(&below))
+    /// Whether the v2 node at this whole and clean path may be read. Its children may not: see
+    /// [`Self::prune`].
+    pub fn may_read_node(&self, at: &[u8]) -> bool {
+        !self.directories.iter().any(|directory| at == directory || path::below(directory, at).is_some())
+    }
+
+    /// Removes the nodes that may not be read from a directory listing, at any depth.
+    pub fn prune(&self, listing: &mut V2Node) {
+        listing.nodes.retain(|child| self.may_read_node(&child.key));
+        listing.nodes.iter_mut().for_each(|child| self.prune(child));
+    }
+
+    /// Whether this change of the v2 tree is allowed.
+    ///
+    /// A parent of a protected directory may only be created as a permanent directory, or get a new
+    /// child. Deleting it or giving it a TTL would remove what is protected, and a file in its place
+    /// would keep that from being created.
+    pub fn may_write_node(&self, write: &V2Write) -> bool {
+        let at = path::clean(&write.path);
+        // The store itself refuses to change the root, with etcd's error.
+        let is_parent =
+            at != path::KEYS && self.directories.iter().any(|below| path::below(&at, below).is_some());
+        let is_harmless = match write.kind() {
+            Kind::CreateInOrder => true,
+            Kind::Set | Kind::Create => write.dir && write.expires_ns == 0,
+            Kind::Update | Kind::CompareAndSwap | Kind::Delete | Kind::CompareAndDelete => false,
+        };
+        !self.writes.is_empty() && self.may_read_node(&at) && (is_harmless || !is_parent)
     }
 }
 
@@ -65,7 +95,7 @@ mod tests {
 
     #[test]
     fn what_is_guarded_is_neither_read_nor_written_by_any_range() {
-        let apps = Bounds::without(&["/proa/".to_owned(), "/b/".to_owned()]);
+        let apps = Bounds::without(&["/proa/".to_owned(), "/b/".to_owned()], &[]);
         let viewers = Bounds::reading();
         let range = |key: &'static str, end: &'static str| KeyRange::new(key.as_bytes(), end.as_bytes());
         #[rustfmt::skip]
@@ -91,13 +121,35 @@ mod tests {
     }
 
     #[test]
-    fn a_node_stands_for_what_is_below_it() {
-        let apps = Bounds::without(&["/_coreos.com/".to_owned()]);
-        for (path, want) in [("/", true), ("/a", true), ("/_coreos.com", false), ("/_coreos.com/a", false)] {
-            assert_eq!(
-                (apps.has_node(path.as_bytes(), false), apps.has_node(path.as_bytes(), true)),
-                (want, want)
-            );
+    fn a_protected_directory_cannot_be_changed_through_its_parents() {
+        let apps = Bounds::without(&[], &["/a/b/lock/".to_owned()]);
+        #[rustfmt::skip]
+        let rows = [
+            ("inside",             "/1/a/b/lock/x", Kind::Set,           false, 0, false),
+            ("itself",             "/1/a/b/lock",   Kind::CreateInOrder, false, 0, false),
+            ("by a detour",        "/1/c/../a/b/lock/x", Kind::Set,      false, 0, false),
+            ("a longer name",      "/1/a/b/locks",  Kind::Set,           false, 0, true),
+            ("a sibling",          "/1/a/network",  Kind::Delete,        true,  0, true),
+            ("delete a parent",    "/1/a",          Kind::Delete,        true,  0, false),
+            ("expire a parent",    "/1/a/b",        Kind::Update,        true,  9, false),
+            ("create it with TTL", "/1/a",          Kind::Create,        true,  9, false),
+            ("a file in its way",  "/1/a/b",        Kind::Set,           false, 0, false),
+            ("mkdir of a parent",  "/1/a",          Kind::Create,        true,  0, true),
+            ("a queue in it",      "/1/a",          Kind::CreateInOrder, false, 9, true),
+        ];
+        for (name, at, kind, dir, expires_ns, want) in rows {
+            let write = V2Write { kind: kind as i32, path: at.into(), dir, expires_ns, ..V2Write::default() };
+            assert_eq!(apps.may_write_node(&write), want, "{name}");
+            assert!(!Bounds::reading().may_write_node(&write), "{name}");
         }
+    }
+
+    #[test]
+    fn a_listing_omits_protected_directories() {
+        let node = |key: &'static str, nodes| V2Node { key: key.into(), nodes, ..V2Node::default() };
+        let tree = |below| node("/1", vec![node("/1/a", below)]);
+        let mut listing = tree(vec![node("/1/a/lock", vec![]), node("/1/a/locks", vec![])]);
+        Bounds::without(&["/a/lock/".to_owned()], &[]).prune(&mut listing);
+        assert_eq!(listing, tree(vec![node("/1/a/locks", vec![])]));
     }
 }

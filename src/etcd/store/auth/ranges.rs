@@ -21,6 +21,11 @@ impl<'a> KeyRange<'a> {
         Self { key, range_end: &[] }
     }
 
+    /// The first key and the range end, as in a request.
+    pub fn parts(&self) -> (&'a [u8], &'a [u8]) {
+        (self.key, self.range_end)
+    }
+
     /// Every key.
     pub const ALL: KeyRange<'static> = KeyRange { key: &[0], range_end: &[0] };
 

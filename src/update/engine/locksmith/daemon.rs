@@ -39,6 +39,9 @@ pub async fn run(config: Config) -> Result<(), Error> {
     if let Some(address) = config.fleetlock.clone() {
         let store = Arc::new(Store::new(&config.endpoints)?);
         let pass = Pass::of_machine().map_err(proa_etcd_client::Error::from)?;
+        if let Some(pass) = &pass {
+            tokio::spawn(proa_etcd_client::identities::run(store.client.clone(), pass.file().to_owned()));
+        }
         let door = pass.as_ref().map(Door::of).transpose();
         tokio::spawn(fleetlock::serve(address, door.map_err(proa_etcd_client::Error::from)?, store));
     }

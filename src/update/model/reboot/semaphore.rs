@@ -145,12 +145,14 @@ fn check_holder(holder: &str) -> Result<(), Refused> {
     }
 }
 
+/// The v2 directory of all locks.
+pub const PREFIX: &str = "/coreos.com/updateengine/rebootlock/";
+
 /// The v2 key of a lock: that of the cluster, or that of a group of machines.
 pub fn key(group: &str) -> String {
-    const ROOT: &str = "/coreos.com/updateengine/rebootlock";
     match group {
-        "" => format!("{ROOT}/semaphore"),
-        group => format!("{ROOT}/groups/{}/semaphore", proa_base::percent::go_query(group)),
+        "" => format!("{PREFIX}semaphore"),
+        group => format!("{PREFIX}groups/{}/semaphore", proa_base::percent::go_query(group)),
     }
 }
 

@@ -1,0 +1,59 @@
+//! The parts of the store that apps and containers may not touch, as the modules that own them name them.
+
+use proa_base::settings::{Program, read_file};
+use proa_base::{cmdline, text};
+use proa_etcd_server::Protected;
+use proa_fleet_daemon::config::{CONFIG_FILE, PROGRAM as FLEETD};
+use proa_update_model::reboot::{lease, semaphore};
+use proa_update_server::config::PROGRAM as OMAHAD;
+
+/// Those of this machine, where fleetd and omahad may be configured to use other prefixes.
+pub fn here() -> Protected {
+    let read = |path| text::decode_any(&std::fs::read(path).unwrap_or_default());
+    with(&read("/proc/cmdline"), &read(CONFIG_FILE), &|name| std::env::var(name).ok())
+}
+
+fn with(line: &str, fleet_file: &str, env: &dyn Fn(&str) -> Option<String>) -> Protected {
+    let fixed = [
+        proa_key::RESERVED_PREFIX,
+        proa_key::OUT_PREFIX,
+        proa_key::IDENTITIES_PREFIX,
+        proa_key::OPEN_PREFIX,
+        proa_fleet_model::registry::PREFIX,
+        proa_fleet_daemon::ORIGINAL_PREFIX,
+        proa_update_engine::store::FAILED_PREFIX,
+        lease::PREFIX,
+    ];
+    let words = cmdline::parse(line);
+    // Every source counts by itself: a mistake in another setting must not remove the protection.
+    let configured = |program: &Program, name: &str, file: &str| {
+        let setting = program.find(name).expect("the owner has this setting");
+        let in_file = read_file(file).into_iter().filter(|(key, _)| key.replace('_', "-") == name);
+        let mut all: Vec<String> = in_file.map(|(_, value)| value).collect();
+        all.extend(cmdline::last(&words, &format!("{}.{name}", program.cmdline)).map(str::to_owned));
+        all.extend(env(&format!("{}_{}", program.env, name.to_uppercase().replace('-', "_"))));
+        all.push(setting.default.to_owned());
+        all
+    };
+    let given =
+        [configured(&FLEETD, "etcd-key-prefix", fleet_file), configured(&OMAHAD, "prefix", "")].concat();
+    let given = given.iter().filter(|prefix| !prefix.is_empty());
+    let given = given.map(|prefix| format!("{}/", prefix.trim_end_matches('/')));
+    let prefixes = fixed.into_iter().map(str::to_owned).chain(given).collect();
+    Protected { prefixes, v2_prefixes: vec![semaphore::PREFIX.to_owned()] }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_that_is_configured_elsewhere_is_protected_there() {
+        let env = |name: &str| (name == "OMAHA_PREFIX").then(|| "/e/".to_owned());
+        let line = "fleet.etcd_key_prefix=/units omaha.prefix=/o/";
+        let Protected { prefixes, .. } = with(line, "nonsense=1\netcd_key_prefix=\"/f/\"", &env);
+        for want in ["/proa/", "/_coreos.com/", "/units/", "/o/", "/f/", "/e/"] {
+            assert!(prefixes.iter().any(|prefix| prefix == want), "{want} is not in {prefixes:?}");
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! The share of the store that apps and containers may fill; the rest is reserved for machines and operators.
+//!
+//! A member decides before it proposes, so the log holds nothing that members of another release would
+//! apply differently. Writes in flight count with their estimated size, multiplied by the number of members,
+//! because each member admits writes without asking the others.
+//!
+//! The measure is the database's total size. The estimate of live data, by which the alarm is raised, omits
+//! files that wait for a merge and jumps when they are merged. The total includes garbage, so a write that
+//! does not fit first waits for a merge.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use proa_etcd_api::EtcdError;
+use proa_etcd_api::command::{V2Write, command::Op};
+use proa_etcd_api::etcdserverpb::request_op::Request;
+use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use proa_etcd_api::v2::path;
+use proa_etcd_member::node::{Node, ReadView};
+
+use crate::space::Space;
+
+/// The part of the capacity that apps may fill.
+const LIMIT_PERCENT: u64 = 90;
+/// The part that they may reach if every member has as much in flight as this one.
+const PEAK_PERCENT: u64 = 95;
+/// Below this part, a measurement is reused for [`MEASUREMENT_TTL`].
+const RELAXED_PERCENT: u64 = 75;
+const MEASUREMENT_TTL: Duration = Duration::from_millis(100);
+/// Longest wait for other writes or a merge; less than the 5 s that clients wait.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Shortest time between two merges, unless apps have written meanwhile.
+const MERGE_INTERVAL: Duration = Duration::from_secs(2);
+/// A write whose result is unknown counts for one to two such periods: longer than a proposal lives.
+const ABANDONED_PERIOD: Duration = Duration::from_secs(10);
+/// Bytes of one database entry beside its key and value, rounded up.
+const ENTRY_BYTES: u64 = 128;
+
+/// Admits the writes of apps on one member.
+pub struct AppQuota {
+    node: Node,
+    space: Arc<Space>,
+    quota_bytes: u64,
+    state: Mutex<State>,
+}
+
+struct State {
+    usage: Usage,
+    measured: Option<Instant>,
+    /// When [`Usage::abandoned_bytes`] was last rotated.
+    rotated: Instant,
+    merge: Merge,
+}
+
+#[derive(Clone, Copy)]
+enum Merge {
+    Due,
+    Running,
+    Ended(Instant),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    /// The quota, or what the disk allows if that is less.
+    capacity_bytes: u64,
+    members: u64,
+    /// The database at the last measurement.
+    stored_bytes: u64,
+    /// Writes completed since then.
+    completed_bytes: u64,
+    in_flight_bytes: u64,
+    /// Writes with an unknown result, of this period and the one before.
+    abandoned_bytes: [u64; 2],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Admit,
+    /// It may fit once the writes in flight are measured.
+    Wait,
+    Full,
+}
+
+impl Usage {
+    fn fits(&self, bytes: u64, percent: u64) -> bool {
+        self.stored_bytes.saturating_add(bytes) <= self.capacity_bytes / 100 * percent
+    }
+
+    fn unmeasured_bytes(&self) -> u64 {
+        self.completed_bytes + self.in_flight_bytes + self.abandoned_bytes.iter().sum::<u64>()
+    }
+
+    fn judge(&self, cost_bytes: u64) -> Verdict {
+        let fits =
+            |bytes: u64| self.fits(bytes, LIMIT_PERCENT) && self.fits(bytes * self.members, PEAK_PERCENT);
+        match (fits(cost_bytes), fits(cost_bytes + self.unmeasured_bytes())) {
+            (_, true) => Verdict::Admit,
+            (true, false) => Verdict::Wait,
+            (false, false) => Verdict::Full,
+        }
+    }
+}
+
+/// Space for one write. If it is dropped without [`Reservation::end`], the write may still be applied.
+pub struct Reservation<'a> {
+    quota: &'a AppQuota,
+    bytes: u64,
+    is_complete: bool,
+}
+
+impl Reservation<'_> {
+    /// Ends the reservation with the result of its proposal.
+    pub fn end<T>(mut self, result: &Result<T, EtcdError>) {
+        self.is_complete = !matches!(result, Err(EtcdError::Timeout | EtcdError::Stopped));
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let usage = &mut self.quota.state().usage;
+        usage.in_flight_bytes -= self.bytes;
+        *(if self.is_complete { &mut usage.completed_bytes } else { &mut usage.abandoned_bytes[0] }) +=
+            self.bytes;
+    }
+}
+
+impl AppQuota {
+    pub fn new(node: &Node, space: &Arc<Space>, quota_bytes: u64) -> Self {
+        let state =
+            State { usage: Usage::default(), measured: None, rotated: Instant::now(), merge: Merge::Due };
+        Self { node: node.clone(), space: Arc::clone(space), quota_bytes, state: Mutex::new(state) }
+    }
+
+    /// Reserves space for `op`; `None` if it needs none.
+    ///
+    /// # Errors
+    /// [`EtcdError::NoSpace`], or [`EtcdError::TooManyRequests`] if other writes hold the rest for too long.
+    pub async fn reserve(self: &Arc<Self>, op: &Op) -> Result<Option<Reservation<'_>>, EtcdError> {
+        if !proa_etcd_store::takes_space(op) {
+            return Ok(None);
+        }
+        let bytes = cost_bytes(op, &self.node.view());
+        let deadline = Instant::now() + ADMISSION_TIMEOUT;
+        loop {
+            let now = Instant::now();
+            match self.try_reserve(bytes, now) {
+                Verdict::Admit => return Ok(Some(Reservation { quota: self, bytes, is_complete: false })),
+                Verdict::Wait if now >= deadline => return Err(EtcdError::TooManyRequests),
+                Verdict::Full if now >= deadline || !self.is_merging(now) => return Err(EtcdError::NoSpace),
+                Verdict::Wait | Verdict::Full => tokio::time::sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn try_reserve(&self, bytes: u64, now: Instant) -> Verdict {
+        let mut state = self.state();
+        let State { usage, measured, rotated, .. } = &mut *state;
+        if now.saturating_duration_since(*rotated) >= ABANDONED_PERIOD {
+            (usage.abandoned_bytes, *rotated) = ([0, usage.abandoned_bytes[0]], now);
+        }
+        let is_recent = measured.is_some_and(|at| now.saturating_duration_since(at) < MEASUREMENT_TTL);
+        if !is_recent || !usage.fits((usage.unmeasured_bytes() + bytes) * usage.members, RELAXED_PERCENT) {
+            self.measure(usage);
+            *measured = Some(now);
+        }
+        let verdict = usage.judge(bytes);
+        if verdict == Verdict::Admit {
+            usage.in_flight_bytes += bytes;
+            // A large write makes enough garbage to be worth a merge.
+            if bytes > self.quota_bytes / 100 && matches!(state.merge, Merge::Ended(_)) {
+                state.merge = Merge::Due;
+            }
+        }
+        verdict
+    }
+
+    fn measure(&self, usage: &mut Usage) {
+        usage.stored_bytes = self.node.view().view.size().total_bytes;
+        usage.completed_bytes = 0;
+        usage.members = self.node.members().len().max(1) as u64;
+        usage.capacity_bytes = match self.space.size().total_bytes {
+            // The disk has not been measured yet.
+            0 => self.quota_bytes,
+            files_bytes => self.quota_bytes.min(files_bytes.saturating_add(self.space.spare_bytes())),
+        };
+    }
+
+    /// Starts a merge if one is due; whether one is running.
+    fn is_merging(self: &Arc<Self>, now: Instant) -> bool {
+        let mut state = self.state();
+        match state.merge {
+            Merge::Running => return true,
+            Merge::Ended(at) if now.saturating_duration_since(at) < MERGE_INTERVAL => return false,
+            Merge::Due | Merge::Ended(_) => state.merge = Merge::Running,
+        }
+        let quota = Arc::clone(self);
+        tokio::task::spawn_blocking(move || {
+            quota.node.view().view.merge_recent(quota.quota_bytes / 100);
+            quota.state().merge = Merge::Ended(Instant::now());
+        });
+        true
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An upper estimate of how much `op` grows the database.
+fn cost_bytes(op: &Op, now: &ReadView) -> u64 {
+    match op {
+        Op::Put(put) => put_bytes(put, now),
+        Op::Txn(txn) => txn_bytes(txn, now),
+        Op::V2Write(write) => v2_bytes(write, now),
+        Op::LeaseGrant(_)
+        | Op::DeleteRange(_)
+        | Op::Compaction(_)
+        | Op::LeaseRevoke(_)
+        | Op::LeaseCheckpoint(_)
+        | Op::Alarm(_)
+        | Op::Member(_)
+        | Op::Auth(_)
+        | Op::V2Expire(_) => ENTRY_BYTES,
+    }
+}
+
+fn put_bytes(put: &PutRequest, now: &ReadView) -> u64 {
+    let value_bytes = match put.ignore_value {
+        false => put.value.len(),
+        // The old value is stored again.
+        true => {
+            let request = RangeRequest { key: put.key.clone(), ..RangeRequest::default() };
+            let old = proa_etcd_store::range(&now.view, now.head, &request);
+            old.map_or(0, |old| old.kvs.iter().map(|kv| kv.value.len()).sum())
+        }
+    };
+    // A key is stored with its version (escaped, up to twice as long), its revision and its lease.
+    (4 * put.key.len() + value_bytes) as u64 + 3 * ENTRY_BYTES
+}
+
+fn txn_bytes(txn: &TxnRequest, now: &ReadView) -> u64 {
+    let branches = [&txn.success, &txn.failure].map(|ops| {
+        let costs = ops.iter().map(|op| match &op.request {
+            Some(Request::RequestPut(put)) => put_bytes(put, now),
+            Some(Request::RequestTxn(inner)) => txn_bytes(inner, now),
+            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
+        });
+        costs.sum::<u64>()
+    });
+    branches[0].max(branches[1])
+}
+
+/// The node, every directory above it, and an event with the new and the old value.
+fn v2_bytes(write: &V2Write, now: &ReadView) -> u64 {
+    let old = proa_etcd_store::v2::get_file(&now.view, now.v2.index, &write.path, 0).ok().flatten();
+    let old_bytes = old.and_then(|event| event.node?.value).map_or(0, |value| value.len());
+    let directories: u64 = path::steps(&write.path).map(|step| 2 * (step.len() as u64 + ENTRY_BYTES)).sum();
+    (2 * write.value.len() + old_bytes + 3 * write.path.len()) as u64 + directories + 3 * ENTRY_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn apps_leave_a_reserve_however_many_write_at_once() {
+        #[rustfmt::skip]
+        let rows = [
+            ("empty",                      1,   0,   0, 100, Verdict::Admit),
+            ("up to the limit",            1, 800,   0, 100, Verdict::Admit),
+            ("beyond the limit",           1, 801,   0, 100, Verdict::Full),
+            ("others are in flight",       1, 500, 350, 100, Verdict::Wait),
+            ("each member might do so",    3, 700,   0, 100, Verdict::Full),
+            ("each might have as many",    3, 500, 100, 100, Verdict::Wait),
+            ("small, with three members",  3, 890,   0,  10, Verdict::Admit),
+        ];
+        for (name, members, stored_bytes, in_flight_bytes, cost_bytes, want) in rows {
+            let usage = Usage { capacity_bytes: 1000, members, stored_bytes, ..Usage::default() };
+            assert_eq!(Usage { in_flight_bytes, ..usage }.judge(cost_bytes), want, "{name}");
+            assert_eq!(
+                Usage { abandoned_bytes: [0, in_flight_bytes], ..usage }.judge(cost_bytes),
+                want,
+                "{name}"
+            );
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! What a connection's handshake says about its client, and what follows from that for each request.
+
+use std::sync::Arc;
+
+use proa_etcd_api::command::Requester;
+use proa_etcd_store::auth::ROOT;
+use proa_etcd_store::{AuthState, Bounds};
+use proa_key::Role;
+
+use super::AppQuota;
+use super::audit::Actor;
+
+/// The client of one connection. The default is an anonymous client of a port that no key protects.
+#[derive(Clone, Default)]
+pub struct Connection {
+    /// The role that the cluster key gives it.
+    pub role: Option<Role>,
+    /// The name in its certificate.
+    pub name: Option<String>,
+    /// The keys that it is restricted to, whichever etcd user it logs in as.
+    pub bounds: Option<Arc<Bounds>>,
+    /// The share of the store that it may fill.
+    pub quota: Option<Arc<AppQuota>>,
+}
+
+impl Connection {
+    /// The name of an identity: the certificate of an operator, a viewer or an app.
+    fn identity(&self) -> Option<&str> {
+        self.name.as_deref().filter(|_| matches!(self.role, Some(Role::Operator | Role::Viewer | Role::App)))
+    }
+
+    /// Whether the client has proven with a certificate that it may do everything.
+    pub fn is_root(&self) -> bool {
+        self.name.is_some() && self.role.is_some_and(Role::is_root)
+    }
+
+    /// The etcd user of requests without a token, if the cluster key decides that.
+    ///
+    /// A viewer or an app is the etcd user of the same name if there is one. Otherwise only its role
+    /// restricts it, through [`Self::bounds`].
+    pub fn implied_user(&self, auth: &AuthState) -> Option<Requester> {
+        let user = match self.identity() {
+            _ if self.is_root() => ROOT,
+            Some(name) if auth.roles_of(name).is_some() => name,
+            Some(_) => ROOT,
+            None => return None,
+        };
+        Some(Requester { user: user.to_owned(), auth_revision: auth.revision(), is_member: false })
+    }
+
+    /// The caller of a request of the etcd user `login`, which is empty without one.
+    pub fn actor<'a>(&'a self, login: &'a str) -> Actor<'a> {
+        let name = self.name.as_deref().unwrap_or_default();
+        let user = match (self.identity(), self.role) {
+            (Some(identity), _) => identity,
+            (None, Some(Role::Machine)) if login.is_empty() || login == ROOT => name,
+            (None, None) if login.is_empty() => name,
+            (None, _) => login,
+        };
+        let without_key = if user.is_empty() { "anonymous" } else { "user" };
+        Actor { user, role: self.role.map_or(without_key, Role::as_str) }
+    }
+
+    /// Whether changes of data are logged: those of users, not those of machines or anonymous clients.
+    pub fn is_audited(&self, login: &str) -> bool {
+        match self.role {
+            Some(Role::Machine) => !login.is_empty() && login != ROOT,
+            Some(Role::Program) => !login.is_empty(),
+            Some(Role::Operator | Role::Viewer | Role::App) => true,
+            None => !login.is_empty() || self.name.is_some(),
+        }
+    }
+
+    /// Whether changes of members, users and alarms are logged: unless nobody is authenticated at all.
+    pub fn is_administration_audited(&self, login: &str) -> bool {
+        self.role.is_some() || self.is_audited(login)
+    }
+}

@@ -1,0 +1,54 @@
+//! A member's part in revocation and in the inventory of identities. It works on its own store, so it
+//! needs neither another daemon nor, to enforce what it knows, a leader.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use proa_etcd_api::command::{Command, command::Op};
+use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
+use proa_etcd_api::mvccpb::KeyValue;
+use proa_etcd_client::prefix_range;
+use proa_etcd_member::node::Node;
+use proa_key::{IdentityRecord, OUT_PREFIX, ShutOut, Sighting};
+use proa_net::tls::identities;
+
+/// Between two reads of the revocation list; each is one seek in the local database.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Enforces the store's revocation list from now on, and records the identities that connect.
+pub fn start(node: &Node, key_file: PathBuf) {
+    // Before the first client is served.
+    identities::set_revoked(&key_file, revoked(node));
+    let follower = node.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            identities::set_revoked(&key_file, revoked(&follower));
+        }
+    });
+    let node = node.clone();
+    tokio::spawn(identities::record_seen(move |record| record_seen(node.clone(), record)));
+}
+
+fn revoked(node: &Node) -> ShutOut {
+    let (key, range_end) = prefix_range(OUT_PREFIX.as_bytes());
+    let entries = read(node, &RangeRequest { key, range_end, ..RangeRequest::default() });
+    ShutOut::from_entries(entries.iter().map(|kv| (&kv.key[..], &kv.value[..])))
+}
+
+async fn record_seen(node: Node, record: IdentityRecord) -> bool {
+    let put = PutRequest {
+        key: record.key().into(),
+        value: Sighting::Seen.as_str().into(),
+        ..PutRequest::default()
+    };
+    let stored = read(&node, &RangeRequest { key: put.key.clone(), ..RangeRequest::default() });
+    stored.iter().any(|kv| kv.value == put.value)
+        || node.propose_as_member(Command { op: Some(Op::Put(put)) }).await.is_ok()
+}
+
+fn read(node: &Node, request: &RangeRequest) -> Vec<KeyValue> {
+    let now = node.view();
+    let read = proa_etcd_store::range(&now.view, now.head, request);
+    read.expect("the newest revision is neither compacted nor in the future").kvs
+}
