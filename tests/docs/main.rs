@@ -6,4 +6,5 @@ mod binary;
 mod help;
 mod manual;
 mod pages;
+mod setup;
 mod tidy;

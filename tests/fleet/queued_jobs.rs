@@ -21,7 +21,7 @@ fn stopping_a_unit_cancels_its_queued_start() {
         let service = format!("Type=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c '{script}'");
         fs::write(path(&unit), format!("[Unit]\nAfter={after}\n[Service]\n{service}\n")).unwrap();
         machine.fleetctl_ok(&["start", "--no-block", &path(&unit)]);
-        wait_until("systemd has the job", || machine.log().contains(&format!("Start(UnitName(\"{unit}\")")));
+        wait_until("systemd has the job", || machine.log().contains(&format!("Start({unit},")));
     };
     start("slow", "basic.target", &format!("until [ -e {} ]; do sleep 0.1; done", path("release")));
     start("app", "slow.service", &format!("touch {}", path("app.ran")));
