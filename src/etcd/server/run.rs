@@ -248,7 +248,6 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
     tokio::spawn(space::watch(Arc::clone(&front.space), node.clone(), database, config.quota_bytes));
     let space = Arc::clone(&front.space);
     tokio::spawn(compaction::run(node.clone(), config.auto_compaction, space, config.quota_bytes));
-    tokio::spawn(node.clone().bring_answers());
     tokio::spawn(follow_leaders(node.status()));
     let mut served = JoinSet::new();
     for (listener, tls) in listeners {

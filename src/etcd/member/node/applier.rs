@@ -303,7 +303,10 @@ impl<S: Storage> Applier<S> {
             }
         }
         // Whoever wakes up wants the lock for its next request.
-        self.shared.courier.send(answers);
+        for (waiter, reply) in answers {
+            // The client may have gone meanwhile.
+            let _ = waiter.send(reply);
+        }
         for (done, outcome) in work.changes {
             let members = || lock(&self.shared.members).clone();
             done(outcome.map(|member| MembersChanged { member, members: members() }));

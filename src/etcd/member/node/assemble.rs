@@ -17,7 +17,6 @@ use tokio::sync::watch;
 use super::applier::Applier;
 use super::boot::Booted;
 use super::core::{Core, Parts};
-use super::courier::Courier;
 use super::error::NodeError;
 use super::membership::Membership;
 use super::outbox::Outbox;
@@ -60,7 +59,6 @@ pub(super) fn share<D: Disk, S>(
     let shared = Shared {
         core,
         waiters: Mutex::default(),
-        courier: Courier::new(),
         asked: Mutex::default(),
         next_id: AtomicU64::new((nonce & 0xffff_ffff) << 32),
         view: ViewCell::default(),

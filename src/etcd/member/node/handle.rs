@@ -108,33 +108,15 @@ impl Node {
         let id = self.shared.own_id();
         let body: Bytes = Proposal { id, command: Some(command), requester }.encode_to_vec().into();
         let (waiter, done) = oneshot::channel();
-        let asked = {
-            let mut waiters = lock(&self.shared.waiters);
-            waiters.insert(id, waiter);
-            // Several writes keep the threads awake by themselves.
-            (waiters.len() == 1).then(Instant::now)
-        };
+        lock(&self.shared.waiters).insert(id, waiter);
         let mut forget = Forget { shared: &self.shared, id, is_known: true };
         self.shared.core.send(ToCore::Propose { id, body }).map_err(|_| EtcdError::Stopped)?;
-        if let Some(asked) = asked {
-            self.shared.courier.vigil.keep(asked, || !done.is_empty()).await;
-        }
         let answer = self.wait(done).await;
-        if let Some(asked) = asked {
-            self.shared.courier.vigil.answered(asked.elapsed());
-        }
         forget.is_known = matches!(answer, Err(EtcdError::Timeout));
         if forget.is_known {
             add(&METRICS.proposals_failed);
         }
         answer
-    }
-
-    /// Answers reach the tasks of a runtime sooner while it runs this. Run it at most once.
-    pub async fn bring_answers(self) {
-        if let Err(error) = self.shared.courier.run().await {
-            tracing::debug!("answers go without a courier: {error}");
-        }
     }
 
     /// Waits until everything that was acknowledged by any member when this

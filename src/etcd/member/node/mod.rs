@@ -34,7 +34,6 @@ mod assemble;
 mod boot;
 mod changes;
 mod core;
-mod courier;
 mod early;
 mod entry;
 mod error;
@@ -57,7 +56,6 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 mod types;
-mod vigil;
 mod writer;
 
 pub use error::NodeError;

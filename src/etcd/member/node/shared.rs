@@ -14,7 +14,6 @@ use proa_etcd_store::{Machine, Reply};
 use tokio::sync::{oneshot, watch};
 
 use super::changes::ChangeDone;
-use super::courier::Courier;
 use super::pace::Pace;
 use super::types::{Answerer, AuthStamp, EventSink, MemberChange, ReadView, Status, TokenSink, V2Sink};
 use crate::lock;
@@ -60,7 +59,6 @@ pub(super) struct Shared {
     pub(super) core: Sender<ToCore>,
     /// Clients of this member that wait for a proposal.
     pub(super) waiters: Mutex<HashMap<u64, Waiter<Reply>>>,
-    pub(super) courier: Courier<Result<Reply, EtcdError>>,
     /// Questions this member asked the leader.
     pub(super) asked: Mutex<HashMap<u64, oneshot::Sender<Result<Bytes, EtcdError>>>>,
     pub(super) next_id: AtomicU64,
