@@ -14,7 +14,6 @@ pub mod locksmith;
 pub mod medium;
 pub mod offer;
 pub mod pipeline;
-mod program;
 pub mod settings;
 pub mod state;
 mod steps;

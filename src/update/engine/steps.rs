@@ -20,7 +20,6 @@ use crate::{
     error::{Error, file},
     install::{self, Slot},
     offer::{Answer, Asker, Offer},
-    program,
     settings::Config,
     state,
 };
@@ -238,8 +237,6 @@ impl Updater {
         let offer = self.offer.clone().expect("it was offered");
         let checkpoint = self.kept.transfer.as_ref().and_then(|transfer| transfer.checkpoint.clone());
         self.say(EventType::DOWNLOAD_STARTED, EventResult::SUCCESS, &offer).await;
-        // Of what has run so far the transfer, which needs the most memory, uses little.
-        program::forget_pages();
         let mut keeper =
             Keeper { config: &self.config, kept: &mut self.kept, status: &self.status, offer: &offer };
         let mut transfer = download::Transfer {
