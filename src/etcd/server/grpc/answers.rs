@@ -7,22 +7,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 use futures_util::Stream as _;
 use futures_util::future::BoxFuture;
 use hyper::body::Frame;
 use proa_etcd_member::watch::answer::Answer;
 use proa_etcd_member::watch::deliveries::Deliveries;
 use proa_etcd_member::watch::hub::Delivery;
+use prost::Message;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
 use super::rights::Rights;
-use super::unary::put_message;
 use crate::ending::last_frame;
 
 /// Answers that are there together leave in one frame of about this size.
 const FRAME_BYTES: usize = 16 << 10;
+/// Length of a message's prefix: the compression flag and the length.
+const PREFIX_BYTES: usize = 5;
 
 /// The body of a stream's response.
 pub(super) struct Answers {
@@ -122,6 +124,15 @@ impl hyper::body::Body for Answers {
             None => Poll::Pending,
         }
     }
+}
+
+/// Appends a length-prefixed, uncompressed message.
+fn put_message(data: &mut Vec<u8>, message: &impl Message) {
+    let length = message.encoded_len();
+    data.reserve_exact(PREFIX_BYTES + length);
+    data.put_u8(0);
+    data.put_u32(u32::try_from(length).expect("what fits in memory for a client is below 4 GiB"));
+    message.encode_raw(data);
 }
 
 impl Drop for Answers {

@@ -16,15 +16,14 @@ mod maintenance;
 pub(crate) mod pb;
 mod queue;
 mod rights;
-mod unary;
 pub(crate) mod watch;
 
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use proa_etcd_api::EtcdError;
 use proa_etcd_api::command::{Command, Requester, command::Op};
@@ -33,11 +32,11 @@ use proa_etcd_member::node::Node;
 use proa_etcd_member::watch::hub::Hub;
 use proa_etcd_store::{Need, Reply};
 use proa_net::tls::server::ClientName;
-use prost::Message;
+use prost::Message as _;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::codegen::{BoxStream, Service};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
 
 use crate::auth::{Auth, Credentials, OwnConnection};
 use crate::ending::{self, Ending};
@@ -50,7 +49,7 @@ use health::Probes;
 use pb::auth_server::AuthServer;
 use pb::cluster_server::ClusterServer;
 use pb::health::health_server::HealthServer;
-use pb::kv_server::{Kv, KvServer};
+use pb::kv_server::KvServer;
 use pb::lease_server::LeaseServer;
 use pb::maintenance_server::MaintenanceServer;
 use pb::v3electionpb::election_server::ElectionServer;
@@ -275,62 +274,23 @@ impl Services {
         if let Some(name) = request.extensions_mut().remove::<ClientName>() {
             request.extensions_mut().insert(OwnConnection(name));
         }
-        let Some(call) = Call::begin(request.uri().path(), request.headers()) else {
-            return self.serve_apart(None, request.map(unary::body)).await;
-        };
-        match request.uri().path() {
-            // They come by the thousand.
-            "/etcdserverpb.KV/Range" => self.answer_shortly(call, request, Front::range).await,
-            "/etcdserverpb.KV/Put" => self.answer_shortly(call, request, Front::put).await,
-            "/etcdserverpb.KV/Txn" => self.answer_shortly(call, request, Front::txn).await,
-            _ => self.serve_apart(Some(call), request.map(unary::body)).await,
-        }
-    }
-
-    async fn answer_shortly<'a, M: Message + Default, A: Message>(
-        &'a self,
-        call: Call,
-        request: http::Request<Incoming>,
-        serve: impl Fn(&'a Front, Request<M>) -> BoxFuture<'a, Result<Response<A>, Status>>,
-    ) -> http::Response<Body> {
-        let refusal = self.refusal(request.uri().path(), request.headers());
-        match unary::read(request, self.front.limits.request_bytes + OVERHEAD_BYTES).await {
-            unary::Read::Whole(received, request) => {
-                let answer = match refusal {
-                    Some(status) => Err(status),
-                    None => serve(&self.front, request).await,
-                };
-                unary::respond(call, received, answer)
-            }
-            unary::Read::Unusual(request) => self.serve_apart(Some(call), request).await,
-        }
-    }
-
-    /// As [`Services::serve`], in a place of its own: every request would have to take
-    /// room for it, and is moved several times.
-    fn serve_apart(
-        &self,
-        call: Option<Call>,
-        request: http::Request<Body>,
-    ) -> BoxFuture<'static, http::Response<Body>> {
-        let mut services = self.clone();
-        Box::pin(async move { services.serve(call, request).await })
+        // tonic would take a reset stream for one that the client has closed in order.
+        let body = |body: Incoming| Body::new(body.map_err(|error| Status::internal(error.to_string())));
+        self.call(request.map(body)).await
     }
 
     /// Answers one gRPC request, wherever it comes from.
-    pub async fn call(&mut self, request: http::Request<Body>) -> http::Response<Body> {
-        self.serve(Call::begin(request.uri().path(), request.headers()), request).await
-    }
-
-    async fn serve(&mut self, call: Option<Call>, request: http::Request<Body>) -> http::Response<Body> {
-        let Some(call) = call else { return self.dispatch(request).await };
+    pub async fn call(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let Some(call) = Call::begin(request.uri().path(), request.headers()) else {
+            return self.dispatch(request).await;
+        };
         let counts = call.counts();
         let response = self.dispatch(request.map(|body| count_received(counts, body))).await;
         call.count_sent(response)
     }
 
-    async fn dispatch(&mut self, request: http::Request<Body>) -> http::Response<Body> {
-        let ending = self.front.ending.clone();
+    async fn dispatch(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let ending = &self.front.ending;
         if waits_for_others(request.uri().path()) {
             return tokio::select! {
                 biased;
@@ -352,25 +312,25 @@ impl Services {
         (now.leader_id == 0 && needs_leader(headers)).then(|| refuse(EtcdError::NoLeader))
     }
 
-    async fn ask(&mut self, request: http::Request<Body>) -> http::Response<Body> {
+    async fn ask(&self, request: http::Request<Body>) -> http::Response<Body> {
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         if let Some(status) = self.refusal(request.uri().path(), request.headers()) {
             return status.into_http();
         }
         // The generated services are always ready: no need to ask them.
         let answer = match service {
-            "etcdserverpb.KV" => self.kv.call(request).await,
+            "etcdserverpb.KV" => self.kv.clone().call(request).await,
             "etcdserverpb.Watch" => Ok(match goes_on(request.uri().path()) {
                 true => watch::serve(&self.front, request),
                 false => Status::unimplemented("unknown method").into_http(),
             }),
-            "etcdserverpb.Lease" => self.lease.call(request).await,
-            "etcdserverpb.Cluster" => self.cluster.call(request).await,
-            "etcdserverpb.Maintenance" => self.maintenance.call(request).await,
-            "v3lockpb.Lock" => self.lock.call(request).await,
-            "v3electionpb.Election" => self.election.call(request).await,
-            "etcdserverpb.Auth" => self.auth.call(request).await,
-            "grpc.health.v1.Health" => self.health.call(request).await,
+            "etcdserverpb.Lease" => self.lease.clone().call(request).await,
+            "etcdserverpb.Cluster" => self.cluster.clone().call(request).await,
+            "etcdserverpb.Maintenance" => self.maintenance.clone().call(request).await,
+            "v3lockpb.Lock" => self.lock.clone().call(request).await,
+            "v3electionpb.Election" => self.election.clone().call(request).await,
+            "etcdserverpb.Auth" => self.auth.clone().call(request).await,
+            "grpc.health.v1.Health" => self.health.clone().call(request).await,
             _ => Ok(Status::unimplemented(format!("unknown service {service}")).into_http()),
         };
         match answer {

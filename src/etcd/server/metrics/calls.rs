@@ -90,17 +90,6 @@ impl Call {
         })
     }
 
-    /// The call ends with a message of `received` bytes, and an answer of so many or a refusal.
-    pub fn finish(mut self, received: usize, sent: Result<usize, Code>) {
-        add(&self.counts.received);
-        SERVICE.received_bytes.fetch_add(received as u64, Relaxed);
-        if let Ok(sent) = sent {
-            add(&self.counts.sent);
-            SERVICE.sent_bytes.fetch_add(sent as u64, Relaxed);
-        }
-        self.end(sent.err().unwrap_or(Code::Ok));
-    }
-
     /// What a request of this call is counted by.
     pub fn counts(&self) -> &'static Counts {
         self.counts
@@ -108,8 +97,8 @@ impl Call {
 
     /// The call ends with the status in headers or trailers, if there is one.
     fn look(&mut self, headers: &HeaderMap) {
-        if let Some(status) = Status::from_header_map(headers) {
-            self.end(status.code());
+        if let Some(code) = headers.get(Status::GRPC_STATUS) {
+            self.end(Code::from_bytes(code.as_bytes()));
         }
     }
 
