@@ -138,8 +138,8 @@ fn to_grpc(rpc: &Rpc, given: &http::HeaderMap, body: Body) -> Request<Body> {
 
 /// What a request header is called for the service, if it may see it.
 fn metadata(name: &HeaderName) -> Option<HeaderName> {
-    if *name == header::AUTHORIZATION {
-        return Some(header::AUTHORIZATION);
+    if *name == header::AUTHORIZATION || *name == crate::grpc::deadline::GRPC_TIMEOUT {
+        return Some(name.clone());
     }
     let name = name.as_str().strip_prefix(METADATA)?;
     // Those of the protocol itself are not a client's to set.

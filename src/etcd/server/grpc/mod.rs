@@ -6,6 +6,7 @@
 mod answers;
 mod auth;
 mod cluster;
+pub(crate) mod deadline;
 mod election;
 mod health;
 mod kv;
@@ -35,6 +36,7 @@ use proa_net::tls::server::ClientName;
 use prost::Message as _;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding::{self, Gzip};
 use tonic::codegen::{BoxStream, Service};
 use tonic::{Code, Request, Status};
 
@@ -45,6 +47,7 @@ use crate::lessor::Lessor;
 use crate::metrics::{Call, Detail, KeyCount, count_received};
 use crate::space::Space;
 use crate::visitors::Visitors;
+use deadline::Deadline;
 use health::Probes;
 use pb::auth_server::AuthServer;
 use pb::cluster_server::ClusterServer;
@@ -209,6 +212,21 @@ pub(crate) fn needs_leader(headers: &http::HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
+/// The compression of a request's messages, for code that decodes them without a generated service.
+///
+/// # Errors
+/// `UNIMPLEMENTED` for an encoding other than gzip.
+pub(crate) fn request_encoding(headers: &http::HeaderMap) -> Result<Option<CompressionEncoding>, Status> {
+    match headers.get("grpc-encoding") {
+        None => Ok(None),
+        Some(name) if name == "identity" => Ok(None),
+        Some(name) if name == "gzip" => Ok(Some(Gzip)),
+        Some(name) => {
+            Err(Status::unimplemented(format!("unsupported grpc-encoding {name:?}: expected gzip or identity")))
+        }
+    }
+}
+
 /// `answers` for a client that wants to hear when there is no leader any more, for
 /// `patience`. The end of the answers ends them, though a leader could still be lost.
 fn while_led<T: Send + 'static>(
@@ -255,16 +273,22 @@ impl Services {
         let queues = Arc::new(Queues { front: Arc::clone(front) });
         let shared = Arc::clone(front);
         let front = || Arc::clone(front);
+        // The limit applies to a message both before and after decompression.
+        macro_rules! configured {
+            ($server:expr) => {
+                $server.max_decoding_message_size(bytes).accept_compressed(Gzip)
+            };
+        }
         Self {
             front: shared,
-            kv: KvServer::from_arc(front()).max_decoding_message_size(bytes),
-            lease: LeaseServer::from_arc(front()).max_decoding_message_size(bytes),
-            cluster: ClusterServer::from_arc(front()).max_decoding_message_size(bytes),
-            maintenance: MaintenanceServer::from_arc(front()).max_decoding_message_size(bytes),
-            lock: LockServer::from_arc(Arc::clone(&queues)).max_decoding_message_size(bytes),
-            election: ElectionServer::from_arc(queues).max_decoding_message_size(bytes),
-            auth: AuthServer::from_arc(front()).max_decoding_message_size(bytes),
-            health: HealthServer::new(Probes),
+            kv: configured!(KvServer::from_arc(front())),
+            lease: configured!(LeaseServer::from_arc(front())),
+            cluster: configured!(ClusterServer::from_arc(front())),
+            maintenance: configured!(MaintenanceServer::from_arc(front())),
+            lock: configured!(LockServer::from_arc(Arc::clone(&queues))),
+            election: configured!(ElectionServer::from_arc(queues)),
+            auth: configured!(AuthServer::from_arc(front())),
+            health: configured!(HealthServer::new(Probes)),
         }
     }
 
@@ -285,7 +309,13 @@ impl Services {
             return self.dispatch(request).await;
         };
         let counts = call.counts();
-        let response = self.dispatch(request.map(|body| count_received(counts, body))).await;
+        let request = request.map(|body| count_received(counts, body));
+        let response = match Deadline::of(request.headers()) {
+            Ok(None) => self.dispatch(request).await,
+            // Boxed, so that calls without a deadline need no room for the timer.
+            Ok(Some(deadline)) => Box::pin(deadline.enforce(counts.rpc(), self.dispatch(request))).await,
+            Err(status) => status.into_http(),
+        };
         call.count_sent(response)
     }
 

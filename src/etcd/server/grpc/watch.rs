@@ -41,11 +41,10 @@ const MAX_WATCHERS: usize = 100_000;
 
 /// Answers the call that opens a stream.
 pub(super) fn serve(front: &Front, request: http::Request<Body>) -> http::Response<Body> {
-    // What gRPC answers to an encoding that a server does not have.
-    let encoding = request.headers().get("grpc-encoding");
-    if encoding.is_some_and(|encoding| encoding != "identity") {
-        return Status::unimplemented("compressed requests are not understood here").into_http();
-    }
+    let encoding = match super::request_encoding(request.headers()) {
+        Ok(encoding) => encoding,
+        Err(status) => return status.into_http(),
+    };
     let most_bytes = front.limits.request_bytes + OVERHEAD_BYTES;
     let needs_leader = super::needs_leader(request.headers());
     let request = Request::from_http(request);
@@ -64,7 +63,7 @@ pub(super) fn serve(front: &Front, request: http::Request<Body>) -> http::Respon
     };
     SERVICE.watch_streams.fetch_add(1, Relaxed);
     let decoder = ProstDecoder::new(BufferSettings::default());
-    let requests = Streaming::new_request(decoder, request.into_inner(), None, Some(most_bytes));
+    let requests = Streaming::new_request(decoder, request.into_inner(), encoding, Some(most_bytes));
     let patience = Duration::from_millis(front.limits.election_ms);
     let lost: Option<BoxFuture<'static, Status>> = match needs_leader {
         true => Some(Box::pin(super::leader_lost(front.node.clone(), patience))),

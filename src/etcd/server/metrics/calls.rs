@@ -53,6 +53,13 @@ pub struct Counts {
     took: Histogram,
 }
 
+impl Counts {
+    /// The RPC that is counted.
+    pub fn rpc(&self) -> &'static Rpc {
+        self.rpc
+    }
+}
+
 /// By path.
 static COUNTS: LazyLock<HashMap<String, Counts>> = LazyLock::new(|| {
     let counts = |rpc: &'static Rpc| Counts {
