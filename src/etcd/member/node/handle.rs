@@ -113,9 +113,6 @@ impl Node {
         self.shared.core.send(ToCore::Propose { id, body }).map_err(|_| EtcdError::Stopped)?;
         let answer = self.wait(done).await;
         forget.is_known = matches!(answer, Err(EtcdError::Timeout));
-        if forget.is_known {
-            add(&METRICS.proposals_failed);
-        }
         answer
     }
 
@@ -394,7 +391,7 @@ pub(super) fn member() -> Requester {
     Requester { is_member: true, ..Requester::default() }
 }
 
-/// Takes a waiter back when its client has gone.
+/// Removes the waiter of a proposal that timed out or was abandoned, and counts it as failed.
 struct Forget<'a> {
     shared: &'a Shared,
     id: u64,
@@ -406,6 +403,7 @@ impl Drop for Forget<'_> {
     fn drop(&mut self) {
         if self.is_known {
             lock(&self.shared.waiters).remove(&self.id);
+            add(&METRICS.proposals_failed);
         }
     }
 }

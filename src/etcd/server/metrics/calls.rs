@@ -73,11 +73,12 @@ static COUNTS: LazyLock<HashMap<String, Counts>> = LazyLock::new(|| {
     RPCS.iter().map(|rpc| (format!("/{}/{}", rpc.service, rpc.method), counts(rpc))).collect()
 });
 
-/// A call that goes on; dropped without an end it was cancelled.
+/// A call in progress. If it is dropped before it ends, its client has abandoned it.
 pub struct Call {
     counts: &'static Counts,
     begun: Instant,
     is_over: bool,
+    has_response: bool,
 }
 
 impl Call {
@@ -86,11 +87,12 @@ impl Call {
         let counts = COUNTS.get(path)?;
         add(&counts.started);
         SERVICE.versions.count(headers, counts.rpc.client_streams || counts.rpc.server_streams);
-        Some(Self { counts, begun: Instant::now(), is_over: false })
+        Some(Self { counts, begun: Instant::now(), is_over: false, has_response: false })
     }
 
     /// What the answer is counted by.
     pub fn count_sent(mut self, response: Response<Body>) -> Response<Body> {
+        self.has_response = true;
         self.look(response.headers());
         response.map(|body| {
             Body::new(Counted { inner: body, messages: MessageCounter::default(), side: Side::Sent(self) })
@@ -120,7 +122,22 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.end(Code::Cancelled);
+        // Source: etcd, which ends an abandoned proposal with `Unknown`. Its alerts ignore `Canceled`.
+        let is_failed_write = !self.has_response && is_write(self.counts.rpc);
+        self.end(if is_failed_write { Code::Unknown } else { Code::Cancelled });
+    }
+}
+
+/// Whether an RPC waits for a proposal and for nothing else. `Lock` and `Campaign` also wait for other
+/// clients, so abandoning them is no failure.
+fn is_write(rpc: &Rpc) -> bool {
+    match rpc.service {
+        "etcdserverpb.KV" => rpc.method != "Range",
+        "etcdserverpb.Lease" => matches!(rpc.method, "LeaseGrant" | "LeaseRevoke"),
+        "etcdserverpb.Cluster" => rpc.method != "MemberList",
+        "etcdserverpb.Maintenance" => rpc.method == "Alarm",
+        "etcdserverpb.Auth" => !matches!(rpc.method, "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"),
+        _ => matches!(rpc.method, "Unlock" | "Proclaim" | "Resign"),
     }
 }
 
