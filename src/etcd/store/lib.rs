@@ -19,7 +19,6 @@
 //! 6. Let nothing in that [`authorise`] does not, and apply what clients want
 //!    by [`Machine::apply_proposal`].
 
-mod ahead;
 mod alarms;
 pub mod auth;
 mod check;
@@ -39,7 +38,6 @@ pub mod v2;
 mod view;
 mod walk;
 
-pub use ahead::soon_read;
 pub use alarms::Raiser;
 pub use auth::{AuthState, Bounds, Need, authorise};
 pub use check::{

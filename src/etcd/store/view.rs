@@ -45,9 +45,6 @@ pub trait View {
     fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
         Box::new(self.scan(from, end).map(|(key, value)| (key, value.len())))
     }
-
-    /// Says what will soon be asked for, as [`crate::soon_read`] names it. This changes no answer.
-    fn look_ahead(&self, _soon_read: &mut dyn Iterator<Item = Vec<u8>>) {}
 }
 
 impl<V: View + ?Sized> View for std::sync::Arc<V> {
@@ -73,10 +70,6 @@ impl<V: View + ?Sized> View for std::sync::Arc<V> {
 
     fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
         (**self).lengths(from, end)
-    }
-
-    fn look_ahead(&self, soon_read: &mut dyn Iterator<Item = Vec<u8>>) {
-        (**self).look_ahead(soon_read);
     }
 }
 

@@ -73,7 +73,6 @@ impl Files<'_> {
     fn take_in(&self, file: PathBuf) {
         let (mut moving, mut writing) = (IngestExternalFileOptions::default(), WriteOptions::default());
         moving.set_move_files(true);
-        self.open.newest.names.forget();
         self.open.survive("add a file to", self.open.db.ingest_external_file_opts(&moving, vec![file]));
         // A write waits when merging cannot keep up, and taking in a file does not.
         writing.disable_wal(true);

@@ -8,6 +8,8 @@
 //! was flushed: [`Database::flush`] says which, and what is read right after
 //! [`Database::open`] is flushed.
 //!
+//! A running member reads it through the read cache (module `cache`).
+//!
 //! Caller's duties
 //! 1. One thread writes, flushes and copies; any thread reads from views.
 //! 2. Drop every [`Database`] and [`DatabaseView`] before `main` returns: the
@@ -18,16 +20,11 @@
 //!    received), `<path>.new` (complete, waits to replace), `<path>.old` and
 //!    `<path>.copy` (what is being sent). Nothing else may use these names.
 
-mod copies;
-mod entries;
+mod cache;
 mod error;
-mod events;
 mod filling;
 mod memory;
 mod merge;
-mod names;
-mod newest;
-mod nodes;
 mod options;
 mod replace;
 mod storage;
@@ -38,20 +35,22 @@ mod view;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use proa_etcd_store::Writes;
-use proa_etcd_store::v2::{self, EVENTS, NODES};
+use proa_etcd_store::v2::{self, EVENTS};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, FlushOptions, ReadOptions, WriteBatch, WriteOptions, properties};
+use rocksdb::{DB, FlushOptions, WriteBatch, WriteOptions, properties};
 
 use crate::lock;
 use crate::log::disk::{Disk as _, Files};
 use crate::metrics::METRICS;
+#[cfg(test)]
+pub(crate) use cache::CachedView;
+pub(crate) use cache::{CacheOptions, Cached};
 pub use error::DatabaseError;
 pub use filling::fill;
-use newest::Newest;
 pub use options::DatabaseOptions;
 use options::{Buffers, Stored};
 pub use replace::{CopiedFile, Staged, describe, received_file, start_receiving, verify};
@@ -73,12 +72,8 @@ struct Open {
     db: DB,
     path: PathBuf,
     options: DatabaseOptions,
-    newest: Newest,
     /// As they were last reckoned.
     buffers: Mutex<Buffers>,
-    /// Held while writing, and while a view is taken: so a view has a write in the
-    /// database and in what is known of it, or in neither.
-    writing: Mutex<()>,
 }
 
 /// How large a database is.
@@ -104,11 +99,7 @@ impl Database {
             message: error.into_string(),
         })?;
         threads::stand_back();
-        let database = Self { open: Arc::new(Open::new(db, path, options, free_bytes)) };
-        if database.open.stored_from(entries::VERSIONS[0]).next().is_none() {
-            database.open.newest.names.begin_empty();
-        }
-        Ok(database)
+        Ok(Self { open: Arc::new(Open::new(db, path, options, free_bytes)) })
     }
 
     /// What is in the files of the database in the folder `path`: nothing there is
@@ -128,32 +119,20 @@ impl Database {
     }
 
     /// Writes all of `writes` or nothing. Readers see it at once; it is durable
-    /// after a flush. A version that is written is newer than all before of its key.
+    /// after a flush.
     pub fn write(&self, writes: &Writes) {
         let batch = batch_of(writes);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let begun = Instant::now();
-        let _writing = self.open.writing();
-        let number = self.open.newest.begin_write();
         let written = self.open.db.write_opt(batch, &options);
         METRICS.commit.observe(begun.elapsed());
         self.open.survive("write to", written);
-        self.open.newest.written(writes, number);
     }
 
     /// What the database holds at this instant, for as long as it is read.
     pub fn snapshot(&self) -> DatabaseView {
         DatabaseView::new(self.open.clone())
-    }
-
-    /// Goes on learning which keys there are, if that is worth it, or the nodes of the v2 tree, with at most
-    /// `budget` entries; `false` if there is nothing to do. Only the thread that writes calls this.
-    pub fn learn(&self, budget: usize) -> bool {
-        let (open, budget) = (&*self.open, budget.max(1));
-        let (Newest { names, nodes, .. }, last_write) = (&open.newest, open.newest.last_write());
-        names.learn(last_write, |from| open.stored_from(from).take(budget))
-            || nodes.learn(last_write, |from| open.walk(open.once(from, NODES[1]), view::entry).take(budget))
     }
 
     /// The value of `key`, as last written.
@@ -265,9 +244,8 @@ impl std::fmt::Debug for Database {
 
 impl Open {
     fn new(db: DB, path: &Path, options: DatabaseOptions, free_bytes: u64) -> Self {
-        let newest = Newest::new(&options, options.copies(path, free_bytes));
         let buffers = Mutex::new(options.buffers(Stored::default(), free_bytes));
-        Self { db, path: path.to_path_buf(), options, newest, buffers, writing: Mutex::default() }
+        Self { db, path: path.to_path_buf(), options, buffers }
     }
 
     /// Has the buffers follow the size of the store and the room on its disk.
@@ -277,26 +255,6 @@ impl Open {
         if is_new && let Err(error) = buffers.set(&self.db) {
             tracing::warn!("cannot change the buffers of the database {}: {error}", self.path.display());
         }
-    }
-
-    fn writing(&self) -> MutexGuard<'_, ()> {
-        lock(&self.writing)
-    }
-
-    /// The stored keys of all versions, from this one on.
-    fn stored_from<'a>(&'a self, from: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<'a> {
-        self.walk(self.once(from, entries::VERSIONS[1]), |key, _| key.to_vec())
-    }
-
-    /// An iterator at the first key of `from..end`. What it reads is not kept.
-    fn once(&self, from: &[u8], end: &[u8]) -> Iter<'_> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(end);
-        options.set_total_order_seek(true);
-        options.fill_cache(false);
-        let mut iter = self.db.raw_iterator_opt(options);
-        iter.seek(from);
-        iter
     }
 
     /// Goes on from where an iterator stands, taking from each place what `take` takes.

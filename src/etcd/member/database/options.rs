@@ -1,7 +1,6 @@
 //! How RocksDB is set up for a small machine and for these keys.
 
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use proa_etcd_store::v2::HISTORY_BYTES;
 use rocksdb::{
@@ -9,7 +8,6 @@ use rocksdb::{
     SliceTransform,
 };
 
-use super::copies::Copies;
 use super::memory;
 
 /// What the database may use.
@@ -26,17 +24,6 @@ pub struct DatabaseOptions {
     /// Bytes of blocks, indexes and filters kept in memory. The indexes and filters of open
     /// files are there in any case: 20 to 40 MiB for each GiB of data.
     pub block_cache_bytes: usize,
-    /// Bytes of what is known of keys beside their values, some 60 for each; a write of one
-    /// of them need not ask RocksDB. Up to an eighth more tells which keys are new.
-    pub heads_bytes: usize,
-    /// Bytes of newest versions of keys that were read; the next read need not ask RocksDB.
-    /// The lengths of the v2 tree's events may take as much.
-    pub newest_bytes: usize,
-    /// Bytes of the nodes of the v2 tree, which take no more than they need.
-    pub nodes_bytes: usize,
-    /// Bytes of the file with copies of newest versions; a read of one that is not in memory need
-    /// not ask RocksDB.
-    pub copies_bytes: u64,
     /// File descriptors that RocksDB keeps open, at least 16.
     pub max_open_files: u16,
 }
@@ -133,33 +120,21 @@ const DELETIONS_OF: usize = 1_024;
 const DELETIONS: usize = 512;
 
 impl Default for DatabaseOptions {
-    /// 2 × 8 MiB of buffers, seldom 4, 10 MiB of blocks, 8 of newest versions and up to 8 of the
-    /// v2 tree and its events: 34 to 58 MiB of a machine that has 256 for everything.
+    /// 2 × 8 MiB of buffers, seldom 4, and 10 MiB of blocks: 26 to 42 MiB of a machine that has 256 for
+    /// everything.
     fn default() -> Self {
         Self {
             write_buffer_bytes: 8 << 20,
             most_write_buffer_bytes: 8 << 20,
             quota_bytes: u64::MAX,
             block_cache_bytes: 10 << 20,
-            heads_bytes: 4 << 20,
-            newest_bytes: 4 << 20,
-            nodes_bytes: 4 << 20,
-            copies_bytes: 0,
             max_open_files: 256,
         }
     }
 }
 
-/// The part of the memory that heads may take. They take no more than the keys that there are need.
-const KEYS_SHARE: u64 = 32;
-/// The part of the memory that each of the caches of blocks and of versions may take, and a write buffer.
+/// The part of the memory that the block cache may take, and a write buffer.
 const CACHES_SHARE: u64 = 64;
-/// The part of the memory that the copies may be as long as: the kernel should have room for all.
-const COPIES_SHARE: u64 = 8;
-/// The part of the free space that they may take.
-const COPIES_DISK_SHARE: u64 = 16;
-/// The part of the memory that the v2 tree may take.
-const NODES_SHARE: u64 = 8;
 /// With more, a cache finds little more.
 const MOST_CACHE_BYTES: u64 = 64 << 20;
 
@@ -173,15 +148,10 @@ impl DatabaseOptions {
     /// written or read, and not in them, is looked for in files.
     fn of_memory(bytes: u64) -> Self {
         let share = (bytes / CACHES_SHARE).min(MOST_CACHE_BYTES) as usize;
-        let share_of_keys = (bytes / KEYS_SHARE) as usize;
         let least = Self::default();
         Self {
-            heads_bytes: least.heads_bytes.max(share_of_keys),
             block_cache_bytes: least.block_cache_bytes.max(share),
-            newest_bytes: least.newest_bytes.max(share),
-            nodes_bytes: least.nodes_bytes.max((bytes / NODES_SHARE) as usize),
             most_write_buffer_bytes: share,
-            copies_bytes: bytes / COPIES_SHARE,
             ..least
         }
     }
@@ -197,12 +167,6 @@ impl DatabaseOptions {
         // are mostly deletions are merged downwards without waiting for more.
         options.add_compact_on_deletion_collector_factory(DELETIONS_OF, DELETIONS, 0.5);
         options
-    }
-
-    /// Those of the database in the folder `path`, on a disk with so much free space.
-    pub(super) fn copies(&self, path: &Path, free_bytes: u64) -> Copies {
-        let folder = path.parent().unwrap_or(path);
-        Copies::new(folder, self.copies_bytes.min(free_bytes / COPIES_DISK_SHARE))
     }
 
     /// For a store of this size, on a disk with so much free space.
@@ -287,7 +251,7 @@ impl DatabaseOptions {
 /// Inside the escaped key a 00 is followed by FF, so the first 00 01 is the
 /// end. The rest may be of any length: the place to seek to is no whole key.
 /// Example: `K a 00 01 F7` and `K a 00 01` both give `K a 00 01`.
-pub(super) fn versions_prefix(key: &[u8]) -> Option<&[u8]> {
+fn versions_prefix(key: &[u8]) -> Option<&[u8]> {
     if key.first() != Some(&b'K') {
         return None;
     }
@@ -307,6 +271,11 @@ pub(super) fn is_one_key(from: &[u8], end: &[u8]) -> bool {
         })
 }
 
+/// Whether `from..end` are all versions of one user key, from the newest on.
+pub(super) fn is_all_versions(from: &[u8], end: &[u8]) -> bool {
+    from.len() == end.len() && from < end && versions_prefix(from) == Some(from) && is_one_key(from, end)
+}
+
 fn of_one_key(key: &[u8]) -> &[u8] {
     versions_prefix(key).unwrap_or(key)
 }
@@ -320,23 +289,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caches_grow_with_the_memory() {
-        #[rustfmt::skip]
-        let cases = [
-            ("unknown", 0,       [10, 4, 4, 4]),
-            ("small",   256,     [10, 4, 8, 32]),
-            ("one GiB", 1 << 10, [16, 16, 32, 128]),
-            ("large",   1 << 20, [64, 64, 32 << 10, 128 << 10]),
-        ];
-        for (name, mib, want) in cases {
-            let DatabaseOptions { block_cache_bytes, newest_bytes, heads_bytes, nodes_bytes, .. } =
-                DatabaseOptions::of_memory(mib << 20);
-            assert_eq!(
-                [block_cache_bytes, newest_bytes, heads_bytes, nodes_bytes].map(|bytes| bytes >> 20),
-                want,
-                "{name}"
-            );
-        }
+    fn the_block_cache_grows_with_the_memory() {
+        let mib = |memory_mib: u64| DatabaseOptions::of_memory(memory_mib << 20).block_cache_bytes >> 20;
+        assert_eq!([0, 256, 1 << 10, 1 << 20].map(mib), [10, 10, 16, 64]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 
-use proa_etcd_store::{View, Writes};
+use proa_etcd_store::{Entry, View, Writes};
 
 use super::{Database, DatabaseError, DatabaseView, Size, Staged};
 
@@ -15,15 +15,15 @@ pub trait StoredView: View + Send + Sync {
     /// Merges recent writes into older data, which frees what they replace or delete. Writes that are
     /// still in memory are included if they exceed `least_bytes`. Blocks for a flush and up to a second.
     fn merge_recent(&self, _least_bytes: u64) {}
-}
 
-impl StoredView for DatabaseView {
-    fn size(&self) -> Size {
-        DatabaseView::size(self)
+    /// [`View::get`] for a record that the caller caches, so that the storage need not.
+    fn get_once(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.get(key)
     }
 
-    fn merge_recent(&self, least_bytes: u64) {
-        self.database().merge_recent(least_bytes);
+    /// [`View::scan`] for entries that the storage need not cache.
+    fn scan_once<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        self.scan(from, end)
     }
 }
 
@@ -41,11 +41,6 @@ pub trait Storage: Clone {
 
     /// See [`Database::snapshot`].
     fn snapshot(&self) -> Self::View;
-
-    /// See [`Database::learn`]; a database that asks no files has nothing to learn.
-    fn learn(&self, _budget: usize) -> bool {
-        false
-    }
 
     /// See [`Database::get`].
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
@@ -81,10 +76,6 @@ impl Storage for Database {
 
     fn snapshot(&self) -> DatabaseView {
         Database::snapshot(self)
-    }
-
-    fn learn(&self, budget: usize) -> bool {
-        Database::learn(self, budget)
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {

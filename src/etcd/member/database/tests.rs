@@ -8,11 +8,10 @@ use std::process::Command;
 
 use proa_etcd_api::command::{self, V2Write, command::Op, v2_write::Kind};
 use proa_etcd_store::v2::event_key;
-use proa_etcd_store::{Machine, MemView, VERSION_SUFFIX_BYTES, View, Writes};
+use proa_etcd_store::{Machine, MemView, View, Writes};
 use proptest::prelude::*;
 use tempfile::tempdir;
 
-use super::names::MISSES;
 use super::{Database, DatabaseError, DatabaseOptions, describe, received_file, start_receiving, verify};
 use crate::crashed::crashed_copy;
 
@@ -215,13 +214,10 @@ fn events_that_go_together_leave_all_others() {
         database.write(&writes);
         model.apply(&writes);
         assert_eq!(all(&database.snapshot()), all(&model));
-        // Memory has the lengths of the newest view, and the files those of the others.
         views.push((database.snapshot(), model.clone()));
         for (age, (view, model)) in views.iter().rev().enumerate() {
             assert!(view.lengths(&from, &end).eq(model.lengths(&from, &end)), "{age} writes ago");
         }
-        let newest = &database.open.newest;
-        assert!(newest.event_lengths(&from, &end, newest.last_write()).is_some());
     };
     // None, one and many; also those that were written to a file.
     for (gone, new) in [(0..0, 1..300), (1..2, 300..301), (2..200, 301..600), (200..599, 600..601)] {
@@ -229,65 +225,6 @@ fn events_that_go_together_leave_all_others() {
         database.flush(APPLIED);
     }
     assert_eq!(all(&database.snapshot()).len(), 2 + 2, "two events are left");
-}
-
-#[test]
-fn a_restarted_database_learns_which_keys_there_are() {
-    let dir = tempdir().unwrap();
-    let path = dir.path().join("db");
-    let range = |key: u32| [1, 2].map(|end| [&b"K"[..], key.to_string().as_bytes(), &[0, end]].concat());
-    let version = |key| [&range(key)[0][..], &[9; VERSION_SUFFIX_BYTES]].concat();
-    // Whether it is there, and whether that is known without the files.
-    let look_for = |database: &Database, key| {
-        let view = database.snapshot();
-        let found = view.first_head(&range(key)[0], &range(key)[1]);
-        let lacks = database.open.newest.names.lacks(&range(key)[0], database.open.newest.last_write());
-        assert!(!lacks || found.is_none(), "{key}");
-        (found.is_some(), lacks)
-    };
-    let database = opened(&path);
-    assert_eq!(look_for(&database, 0), (false, true), "an empty one knows");
-    let mut writes = Writes::default();
-    (0..1000).for_each(|key| writes.put(version(4 * key), b"value".to_vec()));
-    database.write(&writes);
-    assert_eq!(
-        [0, 3996, 4000].map(|key| look_for(&database, key)),
-        [(true, false), (true, false), (false, true)]
-    );
-    database.close().unwrap();
-
-    let database = opened(&path);
-    assert_eq!(look_for(&database, 4000), (false, false), "files are asked");
-    assert!(!database.learn(100), "few were missed");
-    for _ in 0..MISSES {
-        look_for(&database, 4000);
-    }
-    let steps = (0..100).take_while(|_| database.learn(100)).count();
-    assert!((10..20).contains(&steps), "{steps} steps");
-    assert!((0..1000).all(|key| look_for(&database, 4 * key) == (true, false)));
-    assert_eq!(look_for(&database, 4000), (false, true));
-}
-
-#[test]
-fn a_restarted_database_learns_its_nodes_while_they_change() {
-    let dir = tempdir().unwrap();
-    let path = dir.path().join("db");
-    let node = |number: u32| format!("Vn\0\x01/{number:04}").into_bytes();
-    let database = opened(&path);
-    database.write(&(0..1000).map(|number| (node(number), b"old".to_vec())).collect());
-    database.close().unwrap();
-
-    let database = opened(&path);
-    let known = |number| database.open.newest.nodes.get(&node(number), database.open.newest.last_write());
-    assert!(database.learn(100));
-    assert_eq!([99, 100].map(known), [Some(b"old".to_vec()), None]);
-    // Two that were learnt, and two that were not.
-    let new = Some(&b"new"[..]);
-    database.write(&writes(&[(&node(1), new), (&node(2), None), (&node(501), new), (&node(502), None)]));
-    assert_eq!((0..100).take_while(|_| database.learn(100)).count(), 9);
-    for number in 0..1000 {
-        assert_eq!(known(number), database.get(&node(number)), "{number}");
-    }
 }
 
 /// Keys of few shapes, so that ranges meet them: versions of escaped user
@@ -380,40 +317,6 @@ fn goes_by(path: &Path, setting: &str) -> bool {
     texts.any(|text| text.contains(&format!(" {setting}\n")))
 }
 
-#[test]
-fn a_store_that_memory_has_no_room_for_reads_like_any_other() {
-    let dir = tempdir().unwrap();
-    let options = DatabaseOptions { newest_bytes: 0, copies_bytes: 1 << 20, ..DatabaseOptions::default() };
-    let database = Database::open(&dir.path().join("db"), options).unwrap();
-    let prefix = |key: u64| [format!("K{key}").as_bytes(), &[0, 1]].concat();
-    let mut model = MemView::default();
-    let mut views = Vec::new();
-    // All keys, which fill the file of copies more than once; then each third one anew; then they go.
-    for (revision, step, is_put) in [(1u64, 1, true), (2, 3, true), (3, 3, false)] {
-        for keys in (0..120).map(|part| part * 50..(part + 1) * 50) {
-            let mut writes = Writes::default();
-            for key in keys.filter(|key| key % step == 0) {
-                let version = [&prefix(key)[..], &(!revision).to_be_bytes(), &[0xFF; 4], &[0]].concat();
-                let value = [&[1, revision as u8, 0][..], &key.to_le_bytes(), &[7; 250]].concat();
-                writes.put(version, if is_put { value } else { Vec::new() });
-            }
-            database.write(&writes);
-            model.apply(&writes);
-        }
-        views.push((database.snapshot(), model.clone()));
-    }
-    let newest = &database.open.newest;
-    let copied =
-        (0..6000).filter(|key| newest.get(&prefix(*key), newest.last_write(), true).is_some()).count();
-    assert!((1000..6000).contains(&copied), "{copied} of 6000 are read from their copies");
-    for (view, model) in &views {
-        for prefix in (0..6000).map(prefix) {
-            let end = [&prefix[..prefix.len() - 1], &[2]].concat();
-            assert_eq!(view.first(&prefix, &end), model.first(&prefix, &end), "{prefix:?}");
-        }
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -424,8 +327,6 @@ proptest! {
     ) {
         let dir = tempdir().unwrap();
         let database = opened(&dir.path().join("db"));
-        // These are no whole versions, as whoever writes must give.
-        database.open.newest.names.forget();
         let mut model = MemView::default();
         for (puts, flush) in batches {
             let writes = Writes { puts };
@@ -448,52 +349,6 @@ proptest! {
                 prop_assert_eq!(view.first(from, end), model.first(from, end), "{:?}..{:?}", from, end);
             }
             prop_assert_eq!(view.get(from), model.get(from));
-        }
-    }
-
-    /// Whether it is in memory or not, and whatever was written since.
-    #[test]
-    fn each_view_finds_what_was_newest_at_its_instant(
-        // Whether the database has to learn its keys, meanwhile.
-        learns in any::<bool>(),
-        // Of some of three keys and nodes: a new version, or the end of all that there are.
-        steps in proptest::collection::vec(proptest::collection::vec((0..3u8, any::<bool>()), 1..4), 1..20),
-    ) {
-        let dir = tempdir().unwrap();
-        let database = opened(&dir.path().join("db"));
-        let mut model = MemView::default();
-        let mut views = Vec::new();
-        if learns {
-            database.open.newest.names.forget();
-            (0..MISSES).for_each(|_| database.open.newest.names.missed());
-        }
-        let range = |key| ([b'K', key, 0, 1], [b'K', key, 0, 2]);
-        for (revision, step) in (1u64..).zip(steps) {
-            let mut writes = Writes::default();
-            for (key, is_put) in step {
-                let (from, end) = range(key);
-                if is_put {
-                    let version = [&from[..], &(!revision).to_be_bytes(), &[0xFF; 4], &[0]].concat();
-                    writes.put(version, vec![1, revision as u8, 0, b'v', key]);
-                } else {
-                    model.keys(&from, &end).for_each(|version| writes.delete(version));
-                }
-                let node = [b"Vn\0\x01/", &[key][..]].concat();
-                if is_put { writes.put(node, vec![revision as u8; 9]) } else { writes.delete(node) }
-            }
-            database.write(&writes);
-            model.apply(&writes);
-            database.learn(1);
-            views.push((database.snapshot(), model.clone()));
-            for (view, model) in &views {
-                for (from, end) in (0..3).map(range) {
-                    prop_assert_eq!(view.first_head(&from, &end), model.first_head(&from, &end));
-                    prop_assert_eq!(view.first(&from, &end), model.first(&from, &end));
-                }
-                for node in (0..3).map(|key| [b"Vn\0\x01/", &[key][..]].concat()) {
-                    prop_assert_eq!(view.get(&node), model.get(&node));
-                }
-            }
         }
     }
 }

@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use proa_etcd_store::v2::NODES;
 use proa_etcd_store::{Entry, View, without_value};
 use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMode};
 
-use super::options::{is_one_key, versions_prefix};
-use super::{Open, Size};
+use super::options::{is_all_versions, is_one_key};
+use super::{Open, Size, StoredView};
 
 /// What [`View::lengths`] reads at once, and at least of each file that it asks.
 const LAST_READ_BYTES: usize = 32 << 10;
@@ -26,8 +25,6 @@ struct State {
     /// Goes from one user key to the next, for to make an iterator takes longer than to move it.
     seeker: Mutex<Option<Iter<'static>>>,
     snapshot: SnapshotWithThreadMode<'static, DB>,
-    /// The last write that it has.
-    write: u64,
     open: Arc<Open>,
 }
 
@@ -39,11 +36,8 @@ impl DatabaseView {
         // after the snapshot. The 'static is never handed out: iterators borrow
         // from `&self`.
         let db = unsafe { &*db };
-        let (snapshot, write) = {
-            let _writing = open.writing();
-            (SnapshotWithThreadMode::new(db), open.newest.last_write())
-        };
-        Self { state: Arc::new(State { seeker: Mutex::default(), snapshot, write, open }) }
+        let snapshot = SnapshotWithThreadMode::new(db);
+        Self { state: Arc::new(State { seeker: Mutex::default(), snapshot, open }) }
     }
 
     /// The database itself, as it is now.
@@ -87,38 +81,11 @@ impl DatabaseView {
         if from >= end {
             return None;
         }
-        // All versions of one key, from the newest on.
-        let is_newest =
-            from.len() == end.len() && versions_prefix(from) == Some(from) && is_one_key(from, end);
-        if is_newest { self.newest(from, end, is_whole) } else { self.look_for(from, end, is_whole) }
-    }
-
-    /// What is in memory, or what the database has, which then is there.
-    fn newest(&self, prefix: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
-        let (newest, seen) = (&self.state.open.newest, self.state.write);
-        newest.get(prefix, seen, is_whole).or_else(|| {
-            let found = self.stored_newest(prefix, end, is_whole)?;
-            newest.found(&found, seen, is_whole);
-            Some(found)
-        })
-    }
-
-    fn stored_newest(&self, prefix: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
-        let State { open, write, .. } = &*self.state;
-        // What is known by its place is read, which takes less than to look for it.
-        let head = if is_whole { open.newest.get(prefix, *write, false) } else { None };
-        let read = head.and_then(|(key, _)| self.read_once(&key).map(|record| (key, record)));
-        if read.is_some() {
-            return read;
+        if is_all_versions(from, end) {
+            self.look_for_newest(from, end, is_whole)
+        } else {
+            self.look_for(from, end, is_whole)
         }
-        if open.newest.names.lacks(prefix, *write) {
-            return None;
-        }
-        let found = self.look_for_newest(prefix, end, is_whole);
-        if found.is_none() {
-            open.newest.names.missed();
-        }
-        found
     }
 
     fn look_for_newest(&self, prefix: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
@@ -138,17 +105,6 @@ impl DatabaseView {
         self.found_by(iter, is_whole)
     }
 
-    fn read(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.state.open.survive("read", self.state.snapshot.get(key))
-    }
-
-    /// The same for a record that the caller keeps: its block need not stay in memory, too.
-    fn read_once(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        self.state.open.survive("read", self.state.snapshot.get_opt(key, options))
-    }
-
     fn look_for(&self, from: &[u8], end: &[u8], is_whole: bool) -> Option<Entry> {
         self.found_by(&self.seek(from, end, ReadOptions::default()), is_whole)
     }
@@ -166,21 +122,20 @@ impl DatabaseView {
     }
 }
 
-pub(super) fn entry(key: &[u8], iter: &Iter<'_>) -> Entry {
+/// Options for a read that bypasses RocksDB's block cache.
+fn without_block_cache() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
+}
+
+fn entry(key: &[u8], iter: &Iter<'_>) -> Entry {
     (key.to_vec(), iter.value().unwrap_or_default().to_vec())
 }
 
 impl View for DatabaseView {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        if !key.starts_with(NODES[0]) {
-            return self.read(key);
-        }
-        let (newest, seen) = (&self.state.open.newest, self.state.write);
-        newest.nodes.get(key, seen).or_else(|| {
-            let record = self.read_once(key)?;
-            newest.nodes.put(key, Some(&record), seen, || newest.last_write() == seen);
-            Some(record)
-        })
+        self.state.open.survive("read", self.state.snapshot.get(key))
     }
 
     fn scan<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Entry> + 'a> {
@@ -200,17 +155,27 @@ impl View for DatabaseView {
     }
 
     fn lengths<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = (Vec<u8>, usize)> + 'a> {
-        if let Some(known) = self.state.open.newest.event_lengths(from, end, self.state.write) {
-            return Box::new(known);
-        }
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
+        let mut options = without_block_cache();
         options.set_readahead_size(LAST_READ_BYTES);
         self.walk(from, end, options, |key, iter| (key.to_vec(), iter.value().map_or(0, <[u8]>::len)))
     }
+}
 
-    fn look_ahead(&self, soon_read: &mut dyn Iterator<Item = Vec<u8>>) {
-        self.state.open.newest.look_ahead(soon_read);
+impl StoredView for DatabaseView {
+    fn size(&self) -> Size {
+        DatabaseView::size(self)
+    }
+
+    fn merge_recent(&self, least_bytes: u64) {
+        self.database().merge_recent(least_bytes);
+    }
+
+    fn get_once(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.state.open.survive("read", self.state.snapshot.get_opt(key, without_block_cache()))
+    }
+
+    fn scan_once<'a>(&'a self, from: &[u8], end: &[u8]) -> Box<dyn Iterator<Item = Entry> + 'a> {
+        self.walk(from, end, without_block_cache(), entry)
     }
 }
 

@@ -14,18 +14,18 @@ use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_api::mvccpb::Event;
 use proa_etcd_replica::eraftpb::{ConfState, Entry, EntryType};
 use proa_etcd_replica::{Position, SnapshotWanted};
-use proa_etcd_store::{Machine, Overlay, Reply, Writes, record_member, soon_read};
+use proa_etcd_store::{Machine, Overlay, Reply, Writes, record_member};
 use prost::Message as _;
 
 use super::changes::ChangeDone;
+use super::inline::Jobs;
 use super::meta;
-use super::nearby::Jobs;
 use super::outbox::Outbox;
 use super::pace::Turn;
 use super::shared::{Installed, Shared, ToCore, Waiter};
 use super::types::{AuthStamp, MembersChanged, ReadView, TokenGranted, V2Applied};
 use super::writer::ToWriter;
-use crate::database::{DatabaseError, Staged, Storage};
+use crate::database::{Cached, DatabaseError, Staged, Storage};
 use crate::lock;
 use crate::metrics::{METRICS, SLOW_APPLY, add};
 
@@ -75,7 +75,7 @@ pub(super) struct Accepted {
 
 /// The applier's possessions.
 pub(super) struct Applier<S> {
-    pub(super) database: Option<S>,
+    pub(super) database: Option<Cached<S>>,
     pub(super) applied: Position,
     pub(super) members: ConfState,
     pub(super) shared: Arc<Shared>,
@@ -159,7 +159,7 @@ impl<S: Storage> Applier<S> {
         true
     }
 
-    pub(super) fn database(&self) -> &S {
+    pub(super) fn database(&self) -> &Cached<S> {
         self.database.as_ref().expect("only a replacement takes it away, and puts one back")
     }
 
@@ -379,7 +379,7 @@ impl<S: Storage> Applier<S> {
         }
     }
 
-    fn load(&mut self, database: S) -> Result<Installed, String> {
+    fn load(&mut self, database: Cached<S>) -> Result<Installed, String> {
         let view = database.snapshot();
         let stored = database.get(meta::POSITION).ok_or("it has no raft position")?;
         let (position, members) = meta::decode_position(stored).map_err(|error| error.to_string())?;
@@ -425,9 +425,7 @@ pub(super) fn proposals(entry: &Entry) -> Vec<Proposal> {
 }
 
 fn apply_normal(machine: &mut Machine, view: &dyn proa_etcd_store::View, entry: &Entry, work: &mut Work) {
-    let proposals = proposals(entry);
-    view.look_ahead(&mut proposals.iter().filter_map(|proposal| soon_read(proposal.command.as_ref()?)));
-    for proposal in proposals {
+    for proposal in proposals(entry) {
         let outcome = machine.apply_proposal(view, &mut work.writes, &proposal);
         match proposal.command.and_then(|command| command.op) {
             Some(Op::Member(_)) => work.touches_members = true,

@@ -18,13 +18,14 @@ use super::applier::Applier;
 use super::boot::Booted;
 use super::core::{Core, Parts};
 use super::error::NodeError;
+use super::inline::Workers;
 use super::membership::Membership;
 use super::outbox::Outbox;
 use super::pace::Pace;
 use super::shared::{Shared, ToCore, ViewCell};
 use super::types::{AuthStamp, NodeConfig, Status};
 use super::writer::Writer;
-use crate::database::{CopiedFile, DatabaseError, Staged, Storage};
+use crate::database::{CacheOptions, Cached, CopiedFile, DatabaseError, Staged, Storage};
 use crate::log::disk::Disk;
 
 /// What the threads need of the world.
@@ -34,13 +35,15 @@ pub(super) struct World {
     pub(super) clock: fn() -> u64,
     /// Makes sure of a received copy.
     pub(super) verify: fn(&Path, &[CopiedFile]) -> Result<Staged, DatabaseError>,
+    /// Limits of the read cache.
+    pub(super) cache: CacheOptions,
 }
 
 /// The three threads.
 pub(super) struct Threads<D: Disk, S> {
     pub(super) core: Core,
-    pub(super) writer: Writer<D>,
-    pub(super) applier: Applier<S>,
+    pub(super) writer: Arc<Mutex<Writer<D>>>,
+    pub(super) applier: Arc<Mutex<Applier<S>>>,
 }
 
 /// What all threads of a booted member share, and the raft thread's inbox.
@@ -93,7 +96,10 @@ pub(super) fn assemble<D: Disk, S: Storage>(
     nonce: u64,
     (shared, inbox): (Arc<Shared>, Receiver<ToCore>),
     world: World,
-) -> Result<Threads<D, S>, NodeError> {
+) -> Result<Threads<D, S>, NodeError>
+where
+    Workers<D, S>: Send + 'static,
+{
     let Booted { identity, layout, log, database, machine: _, start, members, removed } = booted;
     let applied = start.applied;
     let conf_state = start.conf_state.clone();
@@ -122,7 +128,7 @@ pub(super) fn assemble<D: Disk, S: Storage>(
         holding: None,
     };
     let applier = Applier {
-        database: Some(database),
+        database: Some(Cached::new(database, world.cache)),
         applied,
         members: conf_state,
         shared: shared.clone(),
@@ -139,7 +145,7 @@ pub(super) fn assemble<D: Disk, S: Storage>(
         scrubbed: 0,
         cleared: 0,
     };
-    let core = Core::new(Parts {
+    let mut core = Core::new(Parts {
         replica,
         shared,
         peers: world.peers,
@@ -158,5 +164,7 @@ pub(super) fn assemble<D: Disk, S: Storage>(
         },
         is_strict: config.strict_reconfig,
     });
+    let (writer, applier) = (Arc::new(Mutex::new(writer)), Arc::new(Mutex::new(applier)));
+    core.inline = Some(Box::new(Workers { writer: Arc::clone(&writer), applier: Arc::clone(&applier) }));
     Ok(Threads { core, writer, applier })
 }

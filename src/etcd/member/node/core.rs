@@ -18,8 +18,8 @@ use prost::Message as _;
 use super::applier::{Accepted, Changed, Decided, ToApplier};
 use super::ask;
 use super::changes::Changes;
+use super::inline::{Given, Inline};
 use super::membership::Membership;
-use super::nearby::{Given, Nearby};
 use super::outbox::Outbox;
 use super::pace::Turn;
 use super::proposals::{MAX_PENDING, Origin, Pending};
@@ -59,7 +59,7 @@ pub(super) struct Core {
     pub(super) is_strict: bool,
     pub(super) state: State,
     /// Nothing where every thread does its own work alone.
-    pub(super) nearby: Option<Box<dyn Nearby>>,
+    pub(super) inline: Option<Box<dyn Inline>>,
 }
 
 #[derive(Default)]
@@ -135,7 +135,7 @@ impl Core {
             myself,
             is_strict,
             state,
-            nearby: None,
+            inline: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The handle of a running member, and how one is started and stopped.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -18,13 +18,13 @@ use super::assemble::{Threads, World, assemble, share};
 use super::boot::boot;
 use super::error::NodeError;
 use super::meta::Identity;
-use super::nearby::Others;
 use super::shared::{Shared, ToCore};
 use super::types::{
     Answerer, AuthStamp, EventSink, MemberChange, MembersChanged, NodeConfig, ReadView, Status, TokenSink,
     V2Sink,
 };
 use super::{applier, ask, writer};
+use crate::database::CacheOptions;
 use crate::lock;
 use crate::metrics::{METRICS, add};
 use crate::peer::{Peers, PeersConfig};
@@ -56,15 +56,14 @@ impl Node {
         // Never set before: the handle is made here.
         let _ = shared.peers.set(peers.clone());
 
-        let world = World { peers: Arc::new(peers.clone()), clock: unix_s, verify: crate::database::verify };
+        let cache = CacheOptions::of_machine(random_word());
+        let world =
+            World { peers: Arc::new(peers.clone()), clock: unix_s, verify: crate::database::verify, cache };
         let threads = assemble(&config, booted, nonce, (shared.clone(), inbox), world);
-        let Threads { mut core, writer, applier } = threads.inspect_err(|_| peers.stop())?;
+        let Threads { core, writer, applier } = threads.inspect_err(|_| peers.stop())?;
         let node = Self { shared };
-        let others = Others { writer: Arc::new(Mutex::new(writer)), applier: Arc::new(Mutex::new(applier)) };
-        let (writes, applies) = (Arc::clone(&others.writer), Arc::clone(&others.applier));
-        core.nearby = Some(Box::new(others));
-        node.spawn("etcd-log", move || writer::run(&writes))?;
-        node.spawn("etcd-apply", move || applier::run(&applies))?;
+        node.spawn("etcd-log", move || writer::run(&writer))?;
+        node.spawn("etcd-apply", move || applier::run(&applier))?;
         node.spawn("etcd-raft", move || core.run())?;
         Ok(node)
     }

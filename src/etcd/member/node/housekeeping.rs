@@ -11,7 +11,7 @@ use crate::lock;
 
 /// Entries of a scrub step while nobody waits: about a millisecond even where each
 /// of them lies in a block of its own, for whoever comes meanwhile.
-pub(super) const SCRUB_BUDGET: usize = 32;
+const SCRUB_BUDGET: usize = 32;
 /// Entries of a scrub step after a batch, beside twice those of the batch: under
 /// load there is no idle moment, and what is given up must not grow faster than
 /// it is cleared away.
@@ -89,13 +89,13 @@ impl<S: Storage> Applier<S> {
 
     /// A step of what can wait; `false` when all is done.
     pub(super) fn idle_step(&mut self) -> bool {
-        self.scrub_step(SCRUB_BUDGET) || self.database().learn(LEARN_BUDGET)
+        self.scrub_step(SCRUB_BUDGET) || self.database().warm_up(LEARN_BUDGET)
     }
 
     /// The same after a batch, of as much as it was.
     pub(super) fn step_after(&mut self, revisions: i64, records: usize) {
         self.scrub_step(SCRUB_WITH_BATCH + 2 * usize::try_from(revisions).unwrap_or(0));
-        self.database().learn(LEARN_WITH_RECORD * records);
+        self.database().warm_up(LEARN_WITH_RECORD * records);
     }
 
     /// One step of removing what compactions gave up; `false` when all is done.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod answers;
+mod read_race;
 mod stopping;
 
 use std::collections::BTreeMap;

@@ -12,8 +12,8 @@ use proa_etcd_replica::eraftpb::{Entry, HardState};
 use proa_etcd_replica::{Position, Write};
 
 use super::applier::ToApplier;
+use super::inline::Jobs;
 use super::meta::Layout;
-use super::nearby::Jobs;
 use super::pace::Turn;
 use super::shared::{Installed, Shared, ToCore};
 use crate::database::{CopiedFile, DatabaseError, Staged};

@@ -43,7 +43,11 @@ impl Deadline {
     /// Runs a call of `rpc` until the deadline, and ends its response stream there.
     ///
     /// A write that was already proposed may still be applied.
-    pub(crate) async fn enforce(self, rpc: &Rpc, call: impl Future<Output = Response<Body>>) -> Response<Body> {
+    pub(crate) async fn enforce(
+        self,
+        rpc: &Rpc,
+        call: impl Future<Output = Response<Body>>,
+    ) -> Response<Body> {
         // Timers have a resolution of 1 ms, in which a whole write may complete.
         if self.has_passed() {
             return exceeded().into_http();
@@ -52,9 +56,12 @@ impl Deadline {
             Ok(_) if self.has_passed() => exceeded().into_http(),
             Err(_) => exceeded().into_http(),
             // A refusal has its status in the headers, and nothing may follow it.
-            Ok(response) if !rpc.server_streams || response.headers().contains_key(Status::GRPC_STATUS) => response,
-            Ok(response) => response
-                .map(|body| Body::new(UntilDeadline { body: Some(body), timer: Box::pin(sleep_until(self.0)) })),
+            Ok(response) if !rpc.server_streams || response.headers().contains_key(Status::GRPC_STATUS) => {
+                response
+            }
+            Ok(response) => response.map(|body| {
+                Body::new(UntilDeadline { body: Some(body), timer: Box::pin(sleep_until(self.0)) })
+            }),
         }
     }
 

@@ -221,9 +221,9 @@ pub(crate) fn request_encoding(headers: &http::HeaderMap) -> Result<Option<Compr
         None => Ok(None),
         Some(name) if name == "identity" => Ok(None),
         Some(name) if name == "gzip" => Ok(Some(Gzip)),
-        Some(name) => {
-            Err(Status::unimplemented(format!("unsupported grpc-encoding {name:?}: expected gzip or identity")))
-        }
+        Some(name) => Err(Status::unimplemented(format!(
+            "unsupported grpc-encoding {name:?}: expected gzip or identity"
+        ))),
     }
 }
 

@@ -136,7 +136,9 @@ fn is_write(rpc: &Rpc) -> bool {
         "etcdserverpb.Lease" => matches!(rpc.method, "LeaseGrant" | "LeaseRevoke"),
         "etcdserverpb.Cluster" => rpc.method != "MemberList",
         "etcdserverpb.Maintenance" => rpc.method == "Alarm",
-        "etcdserverpb.Auth" => !matches!(rpc.method, "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"),
+        "etcdserverpb.Auth" => {
+            !matches!(rpc.method, "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
+        }
         _ => matches!(rpc.method, "Unlock" | "Proclaim" | "Resign"),
     }
 }

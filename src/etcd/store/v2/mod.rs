@@ -17,7 +17,7 @@ mod tree;
 pub use head::{Head, Known};
 pub use history::{HISTORY_BYTES, Past, Rules, Watch, past};
 pub(crate) use keys::{ALL, ALL_END};
-pub use keys::{EVENTS, EVENTS_END, NODES, event as event_key, node as node_key, split_event};
+pub use keys::{EVENTS, EVENTS_END, NODES, event as event_key, split_event};
 pub(crate) use read::asks_users;
 pub use read::{get, get_file, head, next_expiry, seconds_left};
 pub(crate) use tree::{expire, write};

@@ -29,7 +29,7 @@ impl World {
 
     /// How far the member on a machine is, if it runs.
     pub(super) fn applied(&self, at: usize) -> Option<u64> {
-        self.machines[at].process.as_ref().map(|process| process.threads.applier.applied.index)
+        self.machines[at].process.as_ref().map(|process| process.applier().applied.index)
     }
 
     /// Looks after machines that were added and do not run yet.

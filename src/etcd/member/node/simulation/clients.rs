@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proa_etcd_api::EtcdError;
-use proa_etcd_api::command::{Command, command::Op};
+use proa_etcd_api::command::{Command, V2Write, command::Op, v2_write::Kind};
 use proa_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proa_etcd_api::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -125,7 +125,14 @@ impl Clients {
 
     fn command(&mut self, random: &mut Random) -> Op {
         match random.below(100) {
-            0..55 => Op::Put(self.put(random)),
+            0..47 => Op::Put(self.put(random)),
+            47..55 => {
+                let PutRequest { key, value, .. } = self.put(random);
+                let kind =
+                    *random.pick(&[Kind::Set, Kind::Set, Kind::Update, Kind::Delete]).expect("not empty");
+                let path = [b"/1/", &key[..]].concat().into();
+                Op::V2Write(V2Write { kind: kind as i32, path, value, ..V2Write::default() })
+            }
             55..75 => Op::Txn(self.txn(random)),
             75..88 => {
                 let key = Self::key(random);

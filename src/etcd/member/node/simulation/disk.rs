@@ -1,14 +1,14 @@
 //! A disk that keeps its promises and nothing more: what was not synced is
 //! lost, kept, or torn at sectors when the machine crashes.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 
 use super::Planted;
 use super::random::Random;
+use crate::lock;
 use crate::log::LogError;
 use crate::log::disk::Disk;
 use crate::log::record::{self, HEADER_BYTES, Header, Record};
@@ -51,7 +51,7 @@ struct State {
 
 /// See the module; clones are the same disk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SimDisk(Rc<RefCell<State>>);
+pub(super) struct SimDisk(Arc<Mutex<State>>);
 
 impl Image {
     fn write(&mut self, file: u64, offset: usize, bytes: &[u8]) {
@@ -148,12 +148,17 @@ impl State {
 impl SimDisk {
     pub(super) fn new(planted: Option<Planted>) -> Self {
         let state = State { planted, ..State::default() };
-        Self(Rc::new(RefCell::new(state)))
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Replaces the planted bug, and returns the one before.
+    pub(super) fn plant(&self, planted: Option<Planted>) -> Option<Planted> {
+        std::mem::replace(&mut lock(&self.0).planted, planted)
     }
 
     /// A job of the log writer begins: the one before it is over.
     pub(super) fn begin(&self) {
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         let mut owed = std::mem::take(&mut state.owed);
         state.job.append(&mut owed);
         state.settle();
@@ -162,7 +167,7 @@ impl SimDisk {
     /// The power fails. When it does so during the last job, any part of that
     /// job has happened. Says whether all of it has.
     pub(super) fn crash(&self, random: &mut Random, during_job: bool) -> bool {
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         let mut whole = true;
         if during_job {
             let length = state.job.len() as u64;
@@ -176,7 +181,7 @@ impl SimDisk {
     }
 
     fn file(&self, path: &Path) -> io::Result<u64> {
-        let state = self.0.borrow();
+        let state = lock(&self.0);
         state.seen.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
@@ -190,28 +195,28 @@ impl Disk for SimDisk {
     }
 
     fn make_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.borrow_mut().folders.insert(dir.to_path_buf());
+        lock(&self.0).folders.insert(dir.to_path_buf());
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
-        let state = self.0.borrow();
+        let state = lock(&self.0);
         let inside = state.seen.names.iter().filter(|(path, _)| path.parent() == Some(dir));
         Ok(inside.map(|(path, file)| (path.clone(), state.seen.files[file].len() as u64)).collect())
     }
 
     fn exists(&self, path: &Path) -> bool {
-        let state = self.0.borrow();
+        let state = lock(&self.0);
         state.seen.names.contains_key(path) || state.folders.contains(path)
     }
 
     fn size_bytes(&self, path: &Path) -> u64 {
-        self.file(path).map_or(0, |file| self.0.borrow().seen.files[&file].len() as u64)
+        self.file(path).map_or(0, |file| lock(&self.0).seen.files[&file].len() as u64)
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.file(path)?;
-        let state = self.0.borrow();
+        let state = lock(&self.0);
         let mut bytes = state.seen.files[&file].clone();
         let newest = state.seen.names.keys().rfind(|name| name.extension() == path.extension());
         if state.planted == Some(Planted::TornTailCutTooFar) && newest.is_some_and(|it| it == path) {
@@ -221,7 +226,7 @@ impl Disk for SimDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<u64> {
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         state.next_file += 1;
         let file = state.next_file;
         state.seen.names.insert(path.to_path_buf(), file);
@@ -235,7 +240,7 @@ impl Disk for SimDisk {
     }
 
     fn write(&self, file: &u64, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         let offset = offset as usize;
         state.seen.write(*file, offset, bytes);
         state.job.push(Op::Write { file: *file, offset, bytes: bytes.to_vec() });
@@ -243,7 +248,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_data(&self, file: &u64) -> io::Result<()> {
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         let sync = Op::Sync { file: *file };
         if state.planted == Some(Planted::AckBeforeFsync) {
             state.owed.push(sync);
@@ -254,18 +259,18 @@ impl Disk for SimDisk {
     }
 
     fn sync_all(&self, file: &u64) -> io::Result<()> {
-        self.0.borrow_mut().job.push(Op::Sync { file: *file });
+        lock(&self.0).job.push(Op::Sync { file: *file });
         Ok(())
     }
 
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
-        self.0.borrow_mut().job.push(Op::SyncDir);
+        lock(&self.0).job.push(Op::SyncDir);
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.file(from)?;
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         let op = Op::Rename { from: from.to_path_buf(), to: to.to_path_buf() };
         state.seen.name(&op);
         state.job.push(op);
@@ -274,7 +279,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.file(path)?;
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         let op = Op::Remove { path: path.to_path_buf() };
         state.seen.name(&op);
         state.job.push(op);
@@ -286,7 +291,7 @@ impl Disk for SimDisk {
     }
 
     fn salt(&self) -> u64 {
-        let mut state = self.0.borrow_mut();
+        let mut state = lock(&self.0);
         state.salts += 1;
         Random::new(state.salts).word()
     }

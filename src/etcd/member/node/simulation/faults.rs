@@ -133,7 +133,7 @@ impl World {
         let Some(current) = self.current() else { return false };
         let applied: BTreeSet<Option<u64>> = current
             .iter()
-            .map(|at| self.machines[*at].process.as_ref().map(|it| it.threads.applier.applied.index))
+            .map(|at| self.machines[*at].process.as_ref().map(|it| it.applier().applied.index))
             .collect();
         let last = self.chosen.keys().next_back().copied();
         applied.len() == 1 && applied.first() == Some(&last) && self.clients.are_done()
@@ -147,7 +147,7 @@ impl World {
             let hash = hash_kv(&now.view, now.head, 0).map_err(|error| error.to_string())?;
             let members = proa_etcd_store::members(&now.view).map_err(|error| error.to_string())?;
             let removed = crate::node::meta::removed(&now.view).map_err(|error| error.0.to_owned())?;
-            let voters = sorted(&process.threads.applier.members);
+            let voters = sorted(&process.applier().members);
             let names: Vec<_> = members.iter().map(|member| (member.id, member.is_learner)).collect();
             states.insert(format!("{hash:08x} {:?} {names:x?} {removed:x?} {voters:?}", now.head));
         }

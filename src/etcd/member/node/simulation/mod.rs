@@ -1,7 +1,8 @@
 //! A whole cluster on one thread, in virtual time, from one seed.
 //!
 //! What runs is production: the raft thread's turns, the log writer with its
-//! log, the applier, the store, the peers' frames. What is simulated is what
+//! log, the applier, the inline path of a single member ([`inline`]), the read
+//! cache ([`read_cache`]), the store, the peers' frames. What is simulated is what
 //! they stand on: a disk that loses and tears what was not synced, a database
 //! that loses what was not flushed, a network that stalls and breaks, clocks
 //! that differ, machines that crash, members that come and go. While clients
@@ -15,7 +16,7 @@
 //! left out that the failure does not need:
 //!
 //! ```text
-//! PROA_SEED=4711 cargo test -p proa-etcd-server --lib simulation::one_seed -- --nocapture
+//! PROA_SEED=4711 cargo test -p proa-etcd-member --lib simulation::runs::one_seed -- --nocapture
 //! ```
 #![allow(clippy::expect_used, reason = "a test that cannot go on says so")]
 
@@ -26,11 +27,14 @@ mod disk;
 mod elections;
 mod faults;
 mod history;
+mod inline;
+mod laws;
 mod network;
 mod plan;
 mod process;
 mod queue;
 mod random;
+mod read_cache;
 mod runs;
 mod traffic;
 mod watching;
@@ -53,6 +57,10 @@ enum Planted {
     TornTailCutTooFar,
     /// A membership change is applied again after a crash.
     ConfChangeTwice,
+    /// A reader fills the read cache from a snapshot that lacks the last writes.
+    CacheFilledFromOldSnapshot,
+    /// The raft thread acknowledges an inline write without syncing it.
+    InlineWriteNotSynced,
 }
 
 /// What a run came to.
@@ -67,6 +75,9 @@ struct Counts {
     answers: u64,
     unknown: u64,
     watched: u64,
+    inline_writes: u64,
+    inline_entries: u64,
+    torn_inline_writes: u64,
     virtual_us: u64,
 }
 
@@ -82,6 +93,9 @@ impl Counts {
             (&mut self.answers, other.answers),
             (&mut self.unknown, other.unknown),
             (&mut self.watched, other.watched),
+            (&mut self.inline_writes, other.inline_writes),
+            (&mut self.inline_entries, other.inline_entries),
+            (&mut self.torn_inline_writes, other.torn_inline_writes),
             (&mut self.virtual_us, other.virtual_us),
         ];
         pairs.into_iter().for_each(|(sum, more)| *sum += more);

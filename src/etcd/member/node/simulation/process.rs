@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver as StdReceiver;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use proa_etcd_api::EtcdError;
@@ -19,13 +19,15 @@ use tokio::sync::oneshot;
 
 use super::database::{SimDatabase, verify};
 use super::disk::SimDisk;
+use super::inline::{self, InlineState};
 use super::network::SimOutbox;
 use super::random::Random;
+use super::read_cache::{Readers, cache_options};
 use super::{Planted, Scale};
 use crate::lock;
 use crate::log::Log;
 use crate::node::NodeConfig;
-use crate::node::applier::ToApplier;
+use crate::node::applier::{Applier, ToApplier};
 use crate::node::assemble::{Threads, World, assemble, share};
 use crate::node::boot::{first_state, match_up};
 use crate::node::meta::{self, Identity, Layout};
@@ -60,7 +62,10 @@ pub(super) struct Process {
     pub(super) threads: Threads<SimDisk, SimDatabase>,
     pub(super) shared: Arc<Shared>,
     pub(super) outbox: Arc<SimOutbox>,
+    /// The storage below the applier's read cache.
     pub(super) database: SimDatabase,
+    pub(super) readers: Readers,
+    pub(super) inline: Arc<Mutex<InlineState>>,
     pub(super) writing: Option<ToWriter>,
     pub(super) installing: Option<(Write, StdReceiver<Installed>)>,
     pub(super) applying: Option<ToApplier>,
@@ -188,10 +193,11 @@ impl Machine {
         // Nobody set it before.
         let _ = shared.sink.set(Box::new(keep));
         let outbox = Arc::<SimOutbox>::default();
-        let world = World { peers: outbox.clone(), clock: || 0, verify };
+        let world = World { peers: outbox.clone(), clock: || 0, verify, cache: cache_options(random) };
         let assembled = assemble(&config, booted, nonce, (shared.clone(), inbox), world);
         let mut threads = assembled.map_err(|error| refused(error.to_string()))?;
-        threads.applier.publish();
+        let inline = inline::observe(&mut threads, random.word(), planted);
+        lock(&threads.applier).publish();
         threads.core.begin();
         let began_at = shared.view.get().head.revision;
         self.process = Some(Process {
@@ -200,6 +206,8 @@ impl Machine {
             shared,
             outbox,
             database,
+            readers: Readers::new(random.word()),
+            inline,
             writing: None,
             installing: None,
             applying: None,
@@ -215,6 +223,10 @@ impl Machine {
 }
 
 impl Process {
+    pub(super) fn applier(&self) -> MutexGuard<'_, Applier<SimDatabase>> {
+        lock(&self.threads.applier)
+    }
+
     /// Proposes as [`crate::node::Node::propose`] does.
     pub(super) fn propose(&mut self, operation: usize, command: Command) -> u64 {
         let id = self.shared.own_id();
@@ -258,7 +270,7 @@ impl Process {
     /// Begins what waits for the disk; whether there is something.
     pub(super) fn next_write(&mut self) -> bool {
         if self.writing.is_none() && self.installing.is_none() {
-            let writer = &mut self.threads.writer;
+            let mut writer = lock(&self.threads.writer);
             self.writing = writer.backlog.pop_front().or_else(|| lock(&writer.inbox).try_recv().ok());
             return self.writing.is_some();
         }
@@ -267,7 +279,7 @@ impl Process {
 
     pub(super) fn next_apply(&mut self) -> bool {
         if self.applying.is_none() {
-            self.applying = lock(&self.threads.applier.inbox).try_recv().ok();
+            self.applying = lock(&lock(&self.threads.applier).inbox).try_recv().ok();
             return self.applying.is_some();
         }
         false
@@ -275,7 +287,7 @@ impl Process {
 
     /// Does the log writer's job; `false` if it has ended.
     pub(super) fn write(&mut self) -> bool {
-        let writer = &mut self.threads.writer;
+        let mut writer = lock(&self.threads.writer);
         writer.layout.disk.begin();
         match self.writing.take() {
             Some(ToWriter::Write(write)) => match writer.write(write) {
@@ -305,8 +317,9 @@ impl Process {
         let Some((write, done)) = self.installing.take() else { return false };
         match done.try_recv() {
             Ok(installed) => {
-                self.threads.writer.layout.disk.begin();
-                self.threads.writer.conclude(&write, installed);
+                let mut writer = lock(&self.threads.writer);
+                writer.layout.disk.begin();
+                writer.conclude(&write, installed);
                 true
             }
             Err(_) => {
@@ -320,6 +333,11 @@ impl Process {
 /// What the power leaves of a process: the machine is off afterwards.
 pub(super) fn cut_power(machine: &mut Machine, random: &mut Random) {
     let Some(mut process) = machine.process.take() else { return };
+    if lock(&process.inline).has_lost_power {
+        machine.disk.crash(random, true);
+        machine.durable = process.database.crash(random);
+        return;
+    }
     let is_writing = process.writing.is_some() || process.installing.is_some();
     let was_writing = is_writing && random.chance(700);
     let was_staging = matches!(process.writing, Some(ToWriter::Install { .. }));

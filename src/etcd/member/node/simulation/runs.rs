@@ -12,12 +12,14 @@ use crate::lock;
 use crate::node::shared::ToCore;
 use crate::node::types::MemberChange;
 
-const PLANTED: [Planted; 5] = [
+const PLANTED: [Planted; 7] = [
     Planted::AckBeforeFsync,
     Planted::IndexApartFromData,
     Planted::ReadContextReused,
     Planted::TornTailCutTooFar,
     Planted::ConfChangeTwice,
+    Planted::CacheFilledFromOldSnapshot,
+    Planted::InlineWriteNotSynced,
 ];
 /// Seeds within which each planted bug must be found.
 const PLANTED_SEEDS: u64 = 2_000;
@@ -253,6 +255,21 @@ fn find(planted: Planted) {
         }
     }
     panic!("{planted:?} is not found within {PLANTED_SEEDS} seeds");
+}
+
+/// Only one plan in ten starts with a single member, and a short run of fresh seeds may have none.
+#[test]
+fn single_members_write_and_apply_inline_and_break_no_law() {
+    keep_panics();
+    let mut sums = Counts::default();
+    for plan in (1..).map(Plan::new).filter(|plan| plan.members == 1).take(12) {
+        match run(&plan, None, false) {
+            Ok(counts) => sums.add(&counts),
+            Err(_) => report(plan.seed, None),
+        }
+    }
+    eprintln!("{sums:?}");
+    assert!(sums.inline_writes > 500 && sums.inline_entries > 500 && sums.torn_inline_writes > 0, "{sums:?}");
 }
 
 /// Its reads ask nobody, and must not come before what it had answered is there again.

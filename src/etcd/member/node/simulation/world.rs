@@ -17,9 +17,7 @@ use super::process::{Machine, USUAL_APPLY_US, USUAL_DISK_US, cut_power};
 use super::queue::Scheduled;
 use super::random::Random;
 use super::{Counts, Planted};
-use crate::lock;
 use crate::node::applier::ToApplier;
-use crate::node::housekeeping::SCRUB_BUDGET;
 use crate::node::meta::Identity;
 use crate::node::shared::ToCore;
 use crate::peer::Incoming;
@@ -72,7 +70,7 @@ pub(super) struct World {
     /// The committed entries, as members applied them.
     pub(super) chosen: BTreeMap<u64, Entry>,
     /// What the state was at an index, as the first member there had it.
-    states: BTreeMap<u64, (Head, ConfState)>,
+    pub(super) states: BTreeMap<u64, (Head, ConfState)>,
     leaders: BTreeMap<u64, u64>,
     pub(super) clients: Clients,
     pub(super) operations: Vec<Operation>,
@@ -330,15 +328,17 @@ impl World {
             return self.stop(at);
         }
         if process.applying.is_none() && process.installing.is_none() {
-            process.threads.applier.scrub_step(SCRUB_BUDGET);
+            process.applier().idle_step();
         }
         process.threads.core.turn();
+        self.check_read_cache(at)?;
         self.turn(at)
     }
 
     /// Lets the raft thread take what is there, and passes on what it says.
     pub(super) fn turn(&mut self, at: usize) -> Result<(), String> {
         loop {
+            self.follow_inline(at)?;
             let Some(process) = self.machines[at].process.as_mut() else { return Ok(()) };
             let mut took = false;
             while let Ok(input) = process.threads.core.inbox.try_recv() {
@@ -395,23 +395,13 @@ impl World {
     fn apply(&mut self, at: usize) -> Result<(), String> {
         let process = self.machines[at].process.as_mut().expect("alive");
         let Some(job) = process.applying.take() else { return Ok(()) };
-        if let ToApplier::Entries(decided) = &job {
-            for entry in decided.iter().map(|decided| &decided.entry) {
-                let first = self.chosen.entry(entry.index).or_insert_with(|| entry.clone());
-                if (first.term, &first.data) != (entry.term, &entry.data) {
-                    return Err(format!("m{at} applies another entry {} than others did", entry.index));
-                }
-            }
-        }
         let life = process.life;
-        let installs = matches!(job, ToApplier::Install { .. });
-        process.threads.applier.take(job);
-        let index = process.threads.applier.applied.index;
-        let here = (lock(&process.shared.machine).head(), sorted(&process.threads.applier.members));
-        let first = self.states.entry(index).or_insert_with(|| here.clone());
-        if *first != here {
-            return Err(format!("m{at} is at {here:?} after entry {index}, another member was at {first:?}"));
+        if let ToApplier::Entries(decided) = &job {
+            self.check_entries(at, decided.iter().map(|decided| &decided.entry))?;
         }
+        let installs = matches!(job, ToApplier::Install { .. });
+        self.machines[at].process.as_ref().expect("alive").applier().take(job);
+        self.check_state(at)?;
         if installs {
             self.counts.snapshots += 1;
             self.after(1, Event::Written { at, life });

@@ -9,7 +9,7 @@ use std::ops::Deref;
 use proa_etcd_store::v2::{event_key, split_event};
 
 /// The newest events, without any left out.
-pub(super) struct Events {
+pub(super) struct EventLengths {
     /// Of each, by how much its index is above that of the one before, and its length.
     known: VecDeque<[u16; 2]>,
     /// The index after which all are known, and that of the newest.
@@ -19,7 +19,7 @@ pub(super) struct Events {
     room: usize,
 }
 
-impl Events {
+impl EventLengths {
     /// At most some `bytes` are taken, four for each event.
     pub fn new(bytes: usize) -> Self {
         Self {
@@ -79,13 +79,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn lengths(events: &Events, from: u64, end: u64) -> Option<Vec<(Vec<u8>, usize)>> {
-        Events::lengths(events, &event_key(from), &event_key(end)).map(Iterator::collect)
+    fn lengths(events: &EventLengths, from: u64, end: u64) -> Option<Vec<(Vec<u8>, usize)>> {
+        EventLengths::lengths(events, &event_key(from), &event_key(end)).map(Iterator::collect)
     }
 
     #[test]
     fn all_after_the_first_are_known_as_far_as_they_have_room() {
-        let mut events = Events::new(12);
+        let mut events = EventLengths::new(12);
         assert_eq!(lengths(&events, 1, 99), None);
         [4, 5, 8, 9].into_iter().for_each(|index| events.written(&event_key(index), Some(index as usize)));
         assert_eq!(lengths(&events, 4, 99), None);
@@ -107,7 +107,7 @@ mod tests {
                 prop_oneof![4 => Just(0), 1 => 1..5usize],
             ), 1..60),
         ) {
-            let (mut events, mut stored, mut index) = (Events::new(4 * room), Vec::new(), 3);
+            let (mut events, mut stored, mut index) = (EventLengths::new(4 * room), Vec::new(), 3);
             for (step, length, gone) in steps {
                 for (index, _) in stored.drain(..gone.min(stored.len())) {
                     events.written(&event_key(index), None);

@@ -1,18 +1,15 @@
-//! The nodes of the v2 tree, in memory.
+//! A cache of the v2 tree's nodes, with CLOCK eviction.
 //!
-//! Each write of a node tells its old value, and the thread that applies would wait for the disk
-//! if that lay in a file. etcd has the whole tree in memory; here as much of it is as has room, and
-//! what was not used for long makes way. An entry holds for views as those of [`super::newest`] do.
+//! Each v2 write returns the old value, and the applier would wait for the disk if that were in a file.
+//! etcd keeps the whole tree in memory; this keeps as much of it as fits.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::hint::black_box;
 use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashTable;
 use proa_etcd_store::Entry;
 use proa_etcd_store::v2::NODES;
 
-use super::entries::{AHEAD_AT_ONCE, CACHE_LINE_BYTES};
+use super::hasher::SeededHasher;
 use crate::lock;
 
 /// Parts with a lock each. A part of millions of nodes moves to a larger table in milliseconds.
@@ -21,15 +18,13 @@ const SHARDS: usize = 64;
 const LARGEST_SHARE: usize = 8;
 /// What a node takes beside its bytes, in a table that is half full.
 const PLACE_BYTES: usize = 2 * size_of::<Node>();
-/// So much of a node is fetched ahead. The processor fetches what follows while it copies.
-const AHEAD_BYTES: usize = 512;
 /// A table with room for so many times its nodes becomes smaller.
 const SPARSE: usize = 8;
 
-/// Nodes by their stored keys.
-pub(super) struct Nodes {
+/// Cached nodes by their stored keys.
+pub(super) struct NodeCache {
     shards: Vec<Mutex<Shard>>,
-    hasher: RandomState,
+    hasher: SeededHasher,
     shard_bytes: usize,
     /// The first stored key that was not learnt; nothing when all were, or memory is full.
     unread: Mutex<Option<Vec<u8>>>,
@@ -55,12 +50,12 @@ struct Node {
     bytes: Box<[u8]>,
 }
 
-impl Nodes {
+impl NodeCache {
     /// At most some `bytes` are taken.
-    pub fn new(bytes: usize) -> Self {
+    pub fn new(bytes: usize, hasher: SeededHasher) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            hasher: RandomState::new(),
+            hasher,
             shard_bytes: bytes / SHARDS,
             unread: Mutex::new(Some(NODES[0].to_vec())),
         }
@@ -68,7 +63,7 @@ impl Nodes {
 
     /// The number of a key's part, and its hash there.
     fn hash(&self, key: &[u8]) -> (usize, u32) {
-        let hash = self.hasher.hash_one(key);
+        let hash = self.hasher.hash(key);
         ((hash >> 32) as usize % SHARDS, hash as u32)
     }
 
@@ -76,27 +71,6 @@ impl Nodes {
     fn shard(&self, key: &[u8]) -> (MutexGuard<'_, Shard>, u32) {
         let (shard, hash) = self.hash(key);
         (lock(&self.shards[shard]), hash)
-    }
-
-    /// What all nodes take, to judge by one part.
-    pub fn about_bytes(&self) -> usize {
-        SHARDS * lock(&self.shards[0]).bytes
-    }
-
-    /// Brings these nodes near the processor, as [`super::entries::Entries::look_ahead`] does with versions.
-    pub fn look_ahead(&self, keys: &[impl AsRef<[u8]>]) {
-        for keys in keys.chunks(AHEAD_AT_ONCE).filter(|keys| keys.len() > 1) {
-            let hashes: Vec<_> = keys.iter().map(|key| self.hash(key.as_ref())).collect();
-            let shards: Vec<_> = self.shards.iter().map(lock).collect();
-            let guess = |(shard, hash): (usize, u32)| shards[shard].nodes.iter_hash(spread(hash)).next();
-            let nodes: Vec<_> = hashes.into_iter().filter_map(guess).collect();
-            let found: Vec<_> = nodes.into_iter().map(|node| &node.bytes[..]).collect();
-            for place in (0..AHEAD_BYTES).step_by(CACHE_LINE_BYTES) {
-                for bytes in &found {
-                    black_box(bytes.get(place).copied());
-                }
-            }
-        }
     }
 
     /// The record that a view after the write `seen` has; nothing if that is not known.
@@ -218,7 +192,7 @@ mod tests {
     }
 
     /// Bytes of all nodes, and places in all tables.
-    fn taken(nodes: &Nodes) -> [usize; 2] {
+    fn taken(nodes: &NodeCache) -> [usize; 2] {
         let of = |shard| {
             let shard: MutexGuard<'_, Shard> = lock(shard);
             assert_eq!(shard.bytes, shard.nodes.iter().map(Node::size).sum::<usize>());
@@ -229,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_node_is_known_from_its_writing_until_its_end() {
-        let nodes = Nodes::new(1 << 20);
+        let nodes = NodeCache::new(1 << 20, SeededHasher::new(1));
         for (write, length) in (1..).zip([9, 0, 1900, 2100, 5, 5]) {
             let record = vec![write as u8; length];
             nodes.put(&key(0), Some(&record), write, || true);
@@ -244,22 +218,8 @@ mod tests {
     }
 
     #[test]
-    fn a_look_ahead_at_known_and_unknown_nodes_changes_nothing() {
-        let nodes = Nodes::new(1 << 30);
-        for number in 0..2000 {
-            nodes.put(&key(number), Some(&vec![1; number]), 1, || true);
-        }
-        let before = taken(&nodes);
-        nodes.look_ahead(&(0..4000).map(key).collect::<Vec<_>>());
-        assert_eq!(taken(&nodes), before);
-        for number in 0..4000 {
-            assert_eq!(nodes.get(&key(number), 1), (number < 2000).then(|| vec![1; number]), "{number}");
-        }
-    }
-
-    #[test]
     fn memory_is_bounded_and_what_is_used_stays() {
-        let nodes = Nodes::new(1 << 20);
+        let nodes = NodeCache::new(1 << 20, SeededHasher::new(1));
         nodes.put(&key(0), Some(&[1; 100]), 1, || true);
         for number in 1..20_000 {
             assert_eq!(nodes.get(&key(0), 1), Some(vec![1; 100]), "before {number}");
@@ -271,7 +231,7 @@ mod tests {
 
     #[test]
     fn what_is_replaced_or_deleted_gives_its_memory_back() {
-        let nodes = Nodes::new(1 << 30);
+        let nodes = NodeCache::new(1 << 30, SeededHasher::new(1));
         for length in [50, 300, 20] {
             for number in 0..20_000 {
                 nodes.put(&key(number), Some(&vec![0; length]), 1, || true);
@@ -289,7 +249,7 @@ mod tests {
     fn a_tree_is_learnt_to_its_end_or_until_memory_is_full() {
         let stored: Vec<Entry> = (0..10_000).map(|number| (key(number), vec![number as u8; 200])).collect();
         for (bytes, want) in [(1 << 30, 10_000..10_001), (1 << 20, 1_000..4_000)] {
-            let nodes = Nodes::new(bytes);
+            let nodes = NodeCache::new(bytes, SeededHasher::new(1));
             let some_from = |from: &[u8]| {
                 stored[stored.partition_point(|(key, _)| key[..] < *from)..].iter().take(100).cloned()
             };

@@ -1,9 +1,12 @@
-//! Who writes the log and applies: a thread for each, or the raft thread itself.
+//! The raft thread's hand-over of work to the log writer and the applier: the inline path, and backpressure.
 //!
-//! While many write, the threads work on different entries at the same time. While one client writes,
-//! they only wait for each other, and every change of threads takes as long as applying. So then the raft
-//! thread does their work too. It must not if there are other members: they count on an answer
+//! While many clients write, the three threads work on different entries at the same time. While one client
+//! writes, they only wait for each other, and each thread switch takes as long as applying. So then the raft
+//! thread writes and applies inline. It must not if there are other members: they count on a response
 //! while a disk is slow.
+//!
+//! Invariant: work is done inline only if everything handed to the same worker before is complete, so
+//! writes and entries keep their order.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
@@ -27,7 +30,7 @@ const MAX_WAITING_BYTES: usize = 4 << 20;
 pub(super) type Jobs<J> = Arc<Mutex<Receiver<J>>>;
 
 /// What the raft thread can do itself. Whatever is given back is for the thread whose work it is.
-pub(super) trait Nearby: Send {
+pub(super) trait Inline: Send {
     /// Makes a write durable.
     fn write(&self, write: Write) -> Result<(), Write>;
 
@@ -36,15 +39,14 @@ pub(super) trait Nearby: Send {
 }
 
 /// The log writer and the applier, each locked by whoever works with it.
-pub(super) struct Others<D: Disk, S> {
+pub(super) struct Workers<D: Disk, S> {
     pub(super) writer: Arc<Mutex<Writer<D>>>,
     pub(super) applier: Arc<Mutex<Applier<S>>>,
 }
 
-impl<D: Disk + Send, S: Storage + Send> Nearby for Others<D, S>
+impl<D: Disk, S: Storage> Inline for Workers<D, S>
 where
-    D::File: Send,
-    D::Lock: Send,
+    Self: Send,
 {
     fn write(&self, write: Write) -> Result<(), Write> {
         match free(&self.writer) {
@@ -126,9 +128,9 @@ impl Core {
         let is_free = self.state.given.synced >= self.state.given.write;
         if is_free
             && self.works_alone()
-            && let Some(nearby) = &self.nearby
+            && let Some(inline) = &self.inline
         {
-            match nearby.write(write) {
+            match inline.write(write) {
                 Ok(()) => return self.state.given.wrote_here = true,
                 Err(back) => write = back,
             }
@@ -144,9 +146,9 @@ impl Core {
         let is_free = self.state.given.applied >= self.state.given.entry;
         if is_free
             && self.works_alone()
-            && let Some(nearby) = &self.nearby
+            && let Some(inline) = &self.inline
         {
-            match nearby.apply(entries) {
+            match inline.apply(entries) {
                 Ok(()) => return,
                 Err(back) => entries = back,
             }
