@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Response};
 use hyper::body::Frame;
-use proa_etcd_api::descriptor::Rpc;
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
@@ -40,29 +39,27 @@ impl Deadline {
         Ok(Instant::now().checked_add(timeout).map(Self))
     }
 
-    /// Runs a call of `rpc` until the deadline, and ends its response stream there.
-    ///
-    /// A write that was already proposed may still be applied.
-    pub(crate) async fn enforce(
-        self,
-        rpc: &Rpc,
-        call: impl Future<Output = Response<Body>>,
-    ) -> Response<Body> {
+    /// Runs a unary call until the deadline. A write that was already proposed may still be applied.
+    pub(crate) async fn enforce(self, call: impl Future<Output = Response<Body>>) -> Response<Body> {
         // Timers have a resolution of 1 ms, in which a whole write may complete.
-        if self.has_passed() {
-            return exceeded().into_http();
+        if !self.has_passed()
+            && let Ok(response) = timeout_at(self.0, call).await
+            && !self.has_passed()
+        {
+            return response;
         }
-        match timeout_at(self.0, call).await {
-            Ok(_) if self.has_passed() => exceeded().into_http(),
-            Err(_) => exceeded().into_http(),
-            // A refusal has its status in the headers, and nothing may follow it.
-            Ok(response) if !rpc.server_streams || response.headers().contains_key(Status::GRPC_STATUS) => {
-                response
-            }
-            Ok(response) => response.map(|body| {
-                Body::new(UntilDeadline { body: Some(body), timer: Box::pin(sleep_until(self.0)) })
-            }),
+        exceeded().into_http()
+    }
+
+    /// As [`Deadline::enforce`], and also ends the stream of responses at the deadline.
+    pub(crate) async fn enforce_on_stream(self, call: impl Future<Output = Response<Body>>) -> Response<Body> {
+        let response = self.enforce(call).await;
+        // An error has its status in the headers, and nothing may follow them.
+        if response.headers().contains_key(Status::GRPC_STATUS) {
+            return response;
         }
+        let timer = Box::pin(sleep_until(self.0));
+        response.map(|body| Body::new(UntilDeadline { body: Some(body), timer }))
     }
 
     fn has_passed(self) -> bool {

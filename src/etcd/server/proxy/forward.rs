@@ -13,9 +13,10 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::messages::{Changed, frame, only_message};
+use super::messages::{Changed, decompress, frame, only_message};
 use super::namespace::Namespace;
 use super::status_of;
+use crate::grpc::request_encoding;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -77,7 +78,11 @@ impl Forwarder {
     async fn try_pass(&self, head: Parts, body: Incoming) -> Result<Response<Body>, Status> {
         let path = head.uri.path().to_owned();
         let limit = self.limits.request_bytes;
-        let message = only_message(read(body, limit).await?)?;
+        let body = read(body, limit).await?;
+        let message = match request_encoding(&head.headers)? {
+            Some(encoding) => decompress(body, encoding, limit).await?,
+            None => only_message(body)?,
+        };
         let malformed = |error: prost::DecodeError| Status::internal(error.to_string());
         let message = self.namespace.request(&path, message).map_err(malformed)?;
         if message.len() > limit {
@@ -110,6 +115,8 @@ impl Forwarder {
         // The length may be another one; the host is that of the member.
         request.headers_mut().remove(http::header::CONTENT_LENGTH);
         request.headers_mut().remove(http::header::HOST);
+        // The message was decompressed here.
+        request.headers_mut().remove("grpc-encoding");
         let changes_nothing = changes_nothing(head.uri.path());
         self.client.pass_on(&request, changes_nothing).await.map_err(|error| status_of(&error))
     }

@@ -10,8 +10,9 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Frame;
 use prost::Message;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
+use tonic::{Status, Streaming};
 
 const PREFIX_BYTES: usize = 5;
 
@@ -32,8 +33,32 @@ pub fn only_message(mut body: Bytes) -> Result<Bytes, Status> {
             body.advance(PREFIX_BYTES);
             Ok(body)
         }
-        Some([1, ..]) => Err(Status::unimplemented("compressed messages are not taken")),
+        Some([1, ..]) => Err(Status::internal("the message is compressed, but grpc-encoding is not set")),
         Some(_) | None => Err(Status::internal("the request is not one message")),
+    }
+}
+
+/// The message of a unary request that may be compressed.
+///
+/// # Errors
+/// It is malformed, or decompresses to more than `limit` bytes.
+pub async fn decompress(body: Bytes, encoding: CompressionEncoding, limit: usize) -> Result<Bytes, Status> {
+    let mut messages = Streaming::new_request(RawDecoder, Full::new(body), Some(encoding), Some(limit));
+    match (messages.message().await?, messages.message().await?) {
+        (Some(message), None) => Ok(message),
+        _ => Err(Status::internal("the request is not one message")),
+    }
+}
+
+/// Decodes a message as its bytes.
+struct RawDecoder;
+
+impl Decoder for RawDecoder {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(source.copy_to_bytes(source.remaining())))
     }
 }
 

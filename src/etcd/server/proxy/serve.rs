@@ -16,6 +16,7 @@ use proa_net::tls::server::ServerTls;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::Service as _;
 use tonic_prost::ProstCodec;
 
@@ -26,6 +27,7 @@ use super::registry::Registry;
 use super::renewals::{KeepAlive, Renewals};
 use super::watch::Watches;
 use crate::authority::Filtered;
+use crate::grpc::deadline::Deadline;
 use crate::grpc::pb::watch_server::WatchServer;
 use crate::listen::{
     ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, HEADER_TIMEOUT, MAX_CONNECTIONS, MAX_STREAMS, STREAM_WINDOW_BYTES,
@@ -129,10 +131,18 @@ async fn answer(front: &Arc<Front>, request: Request<Incoming>, port: Port) -> R
     if !is_grpc || port == Port::Pages {
         return page(front, &request).await;
     }
+    match Deadline::of(request.headers()) {
+        Ok(None) => call(front, request).await,
+        Ok(Some(deadline)) => deadline.enforce_on_stream(call(front, request)).await,
+        Err(status) => status.into_http(),
+    }
+}
+
+async fn call(front: &Arc<Front>, request: Request<Incoming>) -> Response<Body> {
     match request.uri().path() {
         "/etcdserverpb.Watch/Watch" => {
             let limit = front.forwarder.limits.request_bytes;
-            let mut watch = WatchServer::new(Arc::clone(&front.watches)).max_decoding_message_size(limit);
+            let mut watch = WatchServer::new(Arc::clone(&front.watches)).max_decoding_message_size(limit).accept_compressed(Gzip);
             match watch.call(request).await {
                 Ok(answer) => answer,
                 Err(never) => match never {},
@@ -140,7 +150,7 @@ async fn answer(front: &Arc<Front>, request: Request<Incoming>, port: Port) -> R
         }
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
             let renewals = KeepAlive(Arc::clone(&front.renewals));
-            tonic::server::Grpc::new(ProstCodec::default()).streaming(renewals, request).await
+            tonic::server::Grpc::new(ProstCodec::default()).accept_compressed(Gzip).streaming(renewals, request).await
         }
         "/etcdserverpb.Cluster/MemberList" => match front.registry.members().await {
             Some(members) => messages::respond(&members),
