@@ -32,17 +32,6 @@ impl Engine {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// The most memory that it had so far, in KiB.
-    ///
-    /// Of a binary that is not the released one the pages of files do not count: it is
-    /// ten times as large, and most of what is touched of it is for debuggers.
-    pub fn peak_kib(&self) -> Option<u64> {
-        match std::env::var_os("PROA_BIN") {
-            Some(_) => self.status_kib("VmHWM:"),
-            None => self.anonymous_peak_kib(),
-        }
-    }
-
     /// The most memory without the pages of files, in KiB: how many of those it has is up to the kernel,
     /// too. The kernel keeps no such peak, so this is of now and of each look while it was waited for.
     pub fn anonymous_peak_kib(&self) -> Option<u64> {
@@ -66,7 +55,7 @@ impl Engine {
     }
 
     pub fn kill(mut self) -> Option<u64> {
-        let peak = self.peak_kib();
+        let peak = self.anonymous_peak_kib();
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         peak
