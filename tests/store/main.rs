@@ -12,6 +12,7 @@ mod etcdctl_tls;
 mod etcdctl_units;
 mod fallback;
 mod gateway;
+mod grpc_protocol;
 mod health;
 mod kill;
 mod leases;

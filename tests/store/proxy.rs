@@ -17,15 +17,15 @@ use proa_test_support::process;
 use tokio_stream::StreamExt as _;
 
 /// A proxy; killed when dropped.
-struct Proxy {
-    url: String,
+pub struct Proxy {
+    pub url: String,
     child: Child,
     _folder: tempfile::TempDir,
 }
 
 impl Proxy {
     /// In front of these members, once it serves.
-    fn start(endpoints: &[String], flags: &[&str]) -> Self {
+    pub fn start(endpoints: &[String], flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let url = free_url();
         let log = folder.path().join("log");

@@ -52,7 +52,10 @@ impl Deadline {
     }
 
     /// As [`Deadline::enforce`], and also ends the stream of responses at the deadline.
-    pub(crate) async fn enforce_on_stream(self, call: impl Future<Output = Response<Body>>) -> Response<Body> {
+    pub(crate) async fn enforce_on_stream(
+        self,
+        call: impl Future<Output = Response<Body>>,
+    ) -> Response<Body> {
         let response = self.enforce(call).await;
         // An error has its status in the headers, and nothing may follow them.
         if response.headers().contains_key(Status::GRPC_STATUS) {

@@ -313,7 +313,9 @@ impl Services {
         let response = match Deadline::of(request.headers()) {
             Ok(None) => self.dispatch(request).await,
             // Boxed, so that calls without a deadline need no room for the timer.
-            Ok(Some(deadline)) if counts.rpc().server_streams => Box::pin(deadline.enforce_on_stream(self.dispatch(request))).await,
+            Ok(Some(deadline)) if counts.rpc().server_streams => {
+                Box::pin(deadline.enforce_on_stream(self.dispatch(request))).await
+            }
             Ok(Some(deadline)) => Box::pin(deadline.enforce(self.dispatch(request))).await,
             Err(status) => status.into_http(),
         };

@@ -142,7 +142,9 @@ async fn call(front: &Arc<Front>, request: Request<Incoming>) -> Response<Body> 
     match request.uri().path() {
         "/etcdserverpb.Watch/Watch" => {
             let limit = front.forwarder.limits.request_bytes;
-            let mut watch = WatchServer::new(Arc::clone(&front.watches)).max_decoding_message_size(limit).accept_compressed(Gzip);
+            let mut watch = WatchServer::new(Arc::clone(&front.watches))
+                .max_decoding_message_size(limit)
+                .accept_compressed(Gzip);
             match watch.call(request).await {
                 Ok(answer) => answer,
                 Err(never) => match never {},
@@ -150,7 +152,10 @@ async fn call(front: &Arc<Front>, request: Request<Incoming>) -> Response<Body> 
         }
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
             let renewals = KeepAlive(Arc::clone(&front.renewals));
-            tonic::server::Grpc::new(ProstCodec::default()).accept_compressed(Gzip).streaming(renewals, request).await
+            tonic::server::Grpc::new(ProstCodec::default())
+                .accept_compressed(Gzip)
+                .streaming(renewals, request)
+                .await
         }
         "/etcdserverpb.Cluster/MemberList" => match front.registry.members().await {
             Some(members) => messages::respond(&members),
