@@ -18,7 +18,7 @@ pub fn early(applet: &Applet, args: &[String], exit: &EarlyExit) -> ExitCode {
         Some(word) => (applet.usage)().hint(args, word, &help),
         None => help,
     };
-    eprintln!("{name}: {text}; {hint}");
+    eprintln!("{name}: {}; {hint}", proa_base::text::printable(&text));
     ExitCode::FAILURE
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use proa_base::{
+    text::{printable, printable_lines},
     usage::{Flag, Usage, rows},
     utc::utc,
 };
@@ -79,7 +80,7 @@ fn main(args: Vec<String>) -> ExitCode {
     let version = name.strip_prefix("update_to=");
     if version.is_none() && !FLAGS.iter().any(|flag| flag.name == name && flag.takes.is_none()) {
         let hint = usage().hint(&[], &flag, "-help lists what there is");
-        eprintln!("update_engine_client: unknown flag {flag}; {hint}");
+        eprintln!("update_engine_client: unknown flag {}; {hint}", printable(&flag));
         return ExitCode::FAILURE;
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -108,13 +109,13 @@ async fn run(name: &str, version: Option<&str>) -> Result<ExitCode, Box<dyn std:
             let (_, error) = updater.last_attempt().await?;
             for (name, text) in [("BAD_SETTINGS", updater.bad_settings().await?), ("LAST_ERROR", error)] {
                 if !text.is_empty() {
-                    println!("{name}={text}");
+                    println!("{name}={}", printable(&text));
                 }
             }
         }
         "last_failure" => match updater.last_failure().await?.as_str() {
             "" => println!("no release has failed on this machine"),
-            failure if !is_terminal() => println!("{failure}"),
+            failure if !is_terminal() => println!("{}", printable(failure)),
             failure => println!("{}", tell(&serde_json::from_str(failure)?)),
         },
         // It ends with an error alone, which has a line of its own.
@@ -138,7 +139,7 @@ async fn update(updater: &Updater, version: Option<&str>) -> Result<ExitCode, Bo
     match ended?.as_str() {
         "" => Ok(ExitCode::SUCCESS),
         error => {
-            eprintln!("update_engine_client: {error}");
+            eprintln!("update_engine_client: {}", printable(error));
             Ok(ExitCode::FAILURE)
         }
     }
@@ -153,7 +154,7 @@ fn show(status: &Wire) {
     if !is_terminal() {
         return print(status);
     }
-    print!("\r{}\x1b[K", bar(status));
+    print!("\r{}\x1b[K", printable(&bar(status)));
     // A terminal that is gone ends this by itself.
     let _ = std::io::stdout().flush();
 }
@@ -166,15 +167,14 @@ fn end_bar() {
 
 /// What [`Updater::last_failure`] says, for people.
 fn tell(failure: &serde_json::Value) -> String {
-    let text = |name: &str| failure[name].as_str().unwrap_or_default();
+    let text = |name: &str| printable(failure[name].as_str().unwrap_or_default());
     let when = utc(failure["unix_s"].as_u64().unwrap_or_default());
     let mut told = format!("version {} failed, {when} UTC: {}", text("version"), text("reason"));
-    let log = text("kernel_log").trim_end();
+    let log = printable_lines(failure["kernel_log"].as_str().unwrap_or_default().trim_end());
     if !log.is_empty() {
         told = format!("{told}\n\nThe last words of its kernel:\n{log}");
     }
-    // A terminal takes some characters for orders.
-    told.replace(|character: char| character.is_control() && character != '\n', " ")
+    told
 }
 
 /// Source: CoreOS update_engine, `update_engine_client.cc`.
@@ -182,7 +182,7 @@ fn print((checked, progress, operation, version, size): &Wire) {
     println!("LAST_CHECKED_TIME={checked}");
     println!("PROGRESS={progress:.6}");
     println!("CURRENT_OP={operation}");
-    println!("NEW_VERSION={}", if version.is_empty() { "0.0.0" } else { version });
+    println!("NEW_VERSION={}", if version.is_empty() { "0.0.0".into() } else { printable(version) });
     println!("NEW_SIZE={size}");
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use proa_base::text::printable;
 use proa_fleet_model::{
     api::{Unit, UnitState},
     registry::DesiredState,
@@ -313,7 +314,7 @@ async fn settle(
     let unit = is_at(remote, name, desired, waiting).await?;
     let machines = remote.machines().await?;
     let machine = machine_legend(&unit.machine_id, &machines, Style::default());
-    println!("Unit {name} {desired} on {machine}");
+    println!("Unit {name} {desired} on {}", printable(&machine));
     if desired == DesiredState::Launched { is_well(remote, name, &unit, machine).await } else { Ok(()) }
 }
 
@@ -346,7 +347,7 @@ async fn is_at(
         }
         let is_telling = !unit.reason.is_empty() && started.elapsed() > PATIENCE;
         if is_telling && unit.reason != told {
-            eprintln!("Unit {name} is waiting: {}", unit.reason);
+            eprintln!("Unit {name} is waiting: {}", printable(&unit.reason));
             told = unit.reason;
         }
         sleep(LOOK).await;
@@ -408,7 +409,7 @@ async fn are_well(remote: &Remote, name: &UnitName) -> Result<(), Error> {
             None if !states.is_empty() => return Ok(()),
             None if is_over => {
                 if !reason.is_empty() {
-                    eprintln!("Unit {name} is waiting: {reason}");
+                    eprintln!("Unit {name} is waiting: {}", printable(&reason));
                 }
                 return Ok(());
             }

@@ -95,7 +95,7 @@ async fn is_empty(remote: &Remote, machine: &Named, waiting: Waiting) -> Result<
         }
         for unit in remaining.iter().filter(|unit| !unit.reason.is_empty()) {
             if told.get(&unit.name) != Some(&unit.reason) {
-                eprintln!("Unit {} stays: {}", unit.name, unit.reason);
+                eprintln!("Unit {} stays: {}", unit.name, proa_base::text::printable(&unit.reason));
                 told.insert(unit.name.clone(), unit.reason.clone());
             }
         }

@@ -145,7 +145,7 @@ fn parse(path: PathBuf, bytes: &[u8], unit: &UnitName) -> Result<UnitFile, Error
         content(format!("line {line}: not UTF-8 text; unit files are text"))
     })?;
     for remark in remarks(&text) {
-        eprintln!("WARNING: {}: {remark}", path.display());
+        eprintln!("WARNING: {}", proa_base::text::printable(&format!("{}: {remark}", path.display())));
     }
     let file = UnitFile::parse(&text);
     let ending = path.extension().and_then(|ending| ending.to_str()).unwrap_or_default();

@@ -52,7 +52,7 @@ pub fn chain(error: &dyn Error) -> String {
         }
         source = cause.source();
     }
-    line.replace('\n', " ")
+    crate::text::printable(&line.replace('\n', " ")).into_owned()
 }
 
 #[cfg(test)]
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_chain_is_one_line() {
-        let error = Outer(std::io::Error::other("inner\nline"));
-        assert_eq!(chain(&error), "outer: inner line");
+        let error = Outer(std::io::Error::other("inner\nline\x1b"));
+        assert_eq!(chain(&error), "outer: inner line\\u001b");
     }
 }

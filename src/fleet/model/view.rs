@@ -4,6 +4,8 @@ pub mod json;
 
 use std::fmt::Write as _;
 
+use proa_base::text::printable;
+
 use crate::api::{Machine, Unit, UnitState};
 use crate::requirements::Requirements;
 use crate::unit_file::UnitFile;
@@ -254,9 +256,11 @@ fn table<R, C: Copy>(
 ///
 /// Source: Go's `text/tabwriter` with cells of 8, padding 1, filled with tabs:
 /// a column is at least one wider than its widest cell, rounded up to the next
-/// tab stop; the last cell of a line is not filled.
+/// tab stop; the last cell of a line is not filled. Control characters in a cell are escaped.
 pub fn align(lines: &[Vec<String>]) -> String {
     const TAB: usize = 8;
+    let lines: Vec<Vec<_>> =
+        lines.iter().map(|line| line.iter().map(|cell| printable(cell)).collect()).collect();
     let count = lines.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = lines.iter().filter_map(|line| line.get(column));
@@ -265,7 +269,7 @@ pub fn align(lines: &[Vec<String>]) -> String {
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
     let mut text = String::new();
-    for line in lines {
+    for line in &lines {
         for (column, cell) in line.iter().enumerate() {
             let missing = widths[column].saturating_sub(cell.chars().count());
             let is_last = column + 1 == line.len();
