@@ -1,11 +1,12 @@
 //! Commands that print.
 
-use std::io::{Write, stdout};
+use std::io::{IsTerminal as _, Write, stdout};
 
 use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::percent::component as encode;
+use proa_base::text::{PrintableStream, printable, printable_lines};
 use proa_fleet_daemon::{EXIT_STATUS, journal::Output};
 use proa_fleet_model::{
     unit_file::UnitFile,
@@ -60,7 +61,8 @@ pub async fn cat(remote: &Remote, args: &Cat) -> Result<(), Error> {
     let unit = remote.unit(name.as_str()).await?.ok_or_else(unknown)?;
     let file = UnitFile::from_options(&unit.options)
         .map_err(|error| Error::Output(format!("Unit {name}: {error}")))?;
-    print(&file.render())
+    // A pipe or a file gets the exact text.
+    if stdout().is_terminal() { print(&printable_lines(&file.text())) } else { print(&file.text()) }
 }
 
 pub async fn journal(remote: &Remote, args: &Journal) -> Result<(), Error> {
@@ -114,13 +116,17 @@ fn of_unit<T>(unit: &str, answer: Result<T, super::remote::Error>) -> Result<T, 
     answer.map_err(|source| Error::OfUnit { unit: unit.to_owned(), source })
 }
 
-/// Prints a body as it comes.
+/// Prints a body as it comes; on a terminal, with its control characters escaped.
 async fn pour(answer: Response<Incoming>) -> Result<(), Error> {
     let mut body = answer.into_body();
+    let mut terminal = stdout().is_terminal().then(PrintableStream::default);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Output(format!("the answer broke off: {error}")))?;
         if let Some(bytes) = frame.data_ref() {
-            write(bytes)?;
+            match &mut terminal {
+                Some(stream) => print(&stream.push(bytes))?,
+                None => write(bytes)?,
+            }
         }
     }
     Ok(())
@@ -128,7 +134,7 @@ async fn pour(answer: Response<Incoming>) -> Result<(), Error> {
 
 /// One line of JSON.
 fn document(value: &serde_json::Value) -> Result<(), Error> {
-    print(&format!("{value}\n"))
+    print(&format!("{}\n", printable(&value.to_string())))
 }
 
 fn print(text: &str) -> Result<(), Error> {

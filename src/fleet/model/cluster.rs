@@ -346,7 +346,7 @@ fn read<T: DeserializeOwned>(entry: &Entry) -> (Option<T>, Option<String>) {
 
 fn read_body(hash: UnitHash, entry: &Entry) -> Result<UnitFile, String> {
     let text = std::str::from_utf8(&entry.value).map_err(|error| error.to_string())?;
-    let file = UnitFile::parse(text).map_err(|error| error.to_string())?;
+    let file = UnitFile::parse_stored(text).map_err(|error| error.to_string())?;
     if file.hash() != hash {
         return Err(format!("the content has the hash {}", file.hash()));
     }

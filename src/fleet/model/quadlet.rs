@@ -104,7 +104,7 @@ pub fn refusal(complaints: &str, folder: &str) -> String {
 ///
 /// A generated file that somebody has changed stands for itself.
 pub fn origin(text: &str) -> Option<UnitHash> {
-    let own = UnitFile::parse(text).ok()?.hash();
+    let own = UnitFile::parse_stored(text).ok()?.hash();
     let made = text.strip_prefix(MARK).and_then(|rest| rest.lines().next()?.split_once(", as "));
     let of = made.filter(|(_, hash)| *hash == own.to_string()).and_then(|(origin, _)| origin.parse().ok());
     Some(of.unwrap_or(own))

@@ -38,8 +38,8 @@ pub struct UnitOption {
 /// A unit file that can be written back without loss.
 ///
 /// Every section is non-empty and without `]`; names are non-empty, without
-/// `=`; neither names nor values have white space around them, line breaks or a
-/// backslash at the end of a value.
+/// `=`; neither names nor values have white space around them, line breaks or an
+/// unescaped backslash at the end of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitFile {
     options: Vec<UnitOption>,
@@ -87,7 +87,7 @@ fn bad(place: Place, what: impl Into<String>, right: &'static str) -> UnitFileEr
 impl UnitFile {
     /// Reads a unit file.
     ///
-    /// A backslash at the end of a line joins it with the next one by a space;
+    /// An unescaped backslash at the end of a line joins it with the next one by a space;
     /// comment lines in between are skipped, as systemd does (systemd.syntax(7)).
     /// So are words before the first section, unless they look like an option.
     ///
@@ -96,6 +96,22 @@ impl UnitFile {
     /// without `=`, broken section headers; a file without any option; files
     /// over [`MAX_UNIT_FILE_BYTES`] or [`MAX_OPTIONS`].
     pub fn parse(text: &str) -> Result<Self, UnitFileError> {
+        Self::parse_with(text, ends_in_unescaped_backslash)
+    }
+
+    /// Reads the output of [`Self::render`], from the registry or the units directory.
+    ///
+    /// Earlier releases continued a line after an escaped backslash too, and the hashes under which
+    /// they stored units depend on that. `render` puts a space after such a backslash, so a text
+    /// of either release gets the hash that its writer computed.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_stored(text: &str) -> Result<Self, UnitFileError> {
+        Self::parse_with(text, ends_in_backslash)
+    }
+
+    fn parse_with(text: &str, continues: fn(&str) -> bool) -> Result<Self, UnitFileError> {
         check_size(text.len())?;
         let mut options = Vec::new();
         let mut folded = BTreeMap::new();
@@ -120,7 +136,7 @@ impl UnitFile {
                 let what = format!("{} stands outside of a section", quoted(line));
                 return Err(bad(place, what, "start with a section such as [Service]"));
             };
-            let Folded { joined, written } = join_continued(first, &mut lines);
+            let Folded { joined, written } = join_continued(first, &mut lines, continues);
             let Some((name, value)) = joined.split_once('=') else {
                 let what = format!("{} is no option", quoted(line));
                 return Err(bad(place, what, "options are written Name=value"));
@@ -146,9 +162,10 @@ impl UnitFile {
                 let what = format!("{} is no section", quoted(section));
                 return Err(bad(place, what, "a section is a word such as Service"));
             }
-            let mut lines = raw.value.split('\n').map(without_cr).enumerate();
+            let terminated = terminated(&raw.value);
+            let mut lines = terminated.split('\n').map(without_cr).enumerate();
             let first = lines.next().map_or("", |(_, first)| first);
-            let Folded { joined: mut value, written } = join_continued(first, &mut lines);
+            let Folded { joined: mut value, written } = join_continued(first, &mut lines, ends_in_backslash);
             // A line after the last one that goes on is none of this value.
             lines.for_each(|(_, line)| value.extend(["\n", line]));
             let option = option(place, section, &raw.name, &value)?;
@@ -219,8 +236,15 @@ impl UnitFile {
     /// [Service]
     /// ExecStart=/bin/sleep 100
     /// ```
-    pub fn render(&self) -> String {
+    pub fn text(&self) -> String {
         render(&self.as_written())
+    }
+
+    /// [`Self::text`] in the form that is stored, for [`Self::parse_stored`] and systemd.
+    pub fn render(&self) -> String {
+        let mut options = self.as_written();
+        options.iter_mut().for_each(|option| option.value = terminated(&option.value));
+        render(&options)
     }
 
     /// What fleet calls the hash of a unit: the SHA-1 of its text, each value on one line. So two files
@@ -296,11 +320,30 @@ struct Folded {
     written: String,
 }
 
+/// systemd's rule for a continued line: an odd number of backslashes at its end.
+fn ends_in_unescaped_backslash(line: &str) -> bool {
+    (line.len() - line.trim_end_matches('\\').len()) % 2 == 1
+}
+
+fn ends_in_backslash(line: &str) -> bool {
+    line.ends_with('\\')
+}
+
+/// `value` with a space after a final escaped backslash, so that no parser continues the line.
+fn terminated(value: &str) -> String {
+    let is_escaped = ends_in_backslash(value) && !ends_in_unescaped_backslash(value);
+    format!("{value}{}", if is_escaped { " " } else { "" })
+}
+
 /// `first` and the lines it is continued on.
-fn join_continued<'a>(first: &'a str, lines: &mut impl Iterator<Item = (usize, &'a str)>) -> Folded {
+fn join_continued<'a>(
+    first: &'a str,
+    lines: &mut impl Iterator<Item = (usize, &'a str)>,
+    continues: fn(&str) -> bool,
+) -> Folded {
     let mut whole = Folded::default();
     let mut line = first;
-    while let Some(part) = line.strip_suffix('\\') {
+    while let Some(part) = line.strip_suffix('\\').filter(|_| continues(line)) {
         whole.joined.extend([part, " "]);
         whole.written.extend([line, "\n"]);
         // A comment inside of a continued line is no part of it.
@@ -318,10 +361,11 @@ fn join_continued<'a>(first: &'a str, lines: &mut impl Iterator<Item = (usize, &
 /// What was `written` over several lines, if that can be written back and then still means `value`.
 fn as_folded(written: &str, value: &str) -> Option<String> {
     let written = written.trim();
-    let mut lines = written.split('\n').enumerate();
+    let stored = terminated(written);
+    let mut lines = stored.split('\n').enumerate();
     let (_, first) = lines.next()?;
-    let again = join_continued(first, &mut lines).joined;
-    let comes_back = again.trim() == value && lines.next().is_none() && !written.ends_with('\\');
+    let again = join_continued(first, &mut lines, ends_in_backslash).joined;
+    let comes_back = again.trim() == value && lines.next().is_none() && !ends_in_backslash(&stored);
     (written.contains('\n') && comes_back).then(|| written.to_owned())
 }
 
@@ -335,7 +379,7 @@ fn option(place: Place, section: &str, name: &str, value: &str) -> Result<UnitOp
         let what = format!("the value of {name} holds a line break or a zero byte");
         return Err(bad(place, what, "write the value on one line"));
     }
-    if value.ends_with('\\') {
+    if ends_in_unescaped_backslash(value) {
         let what = format!("the value of {name} ends in a backslash");
         return Err(bad(place, what, "it would swallow the next line: write the value on one line"));
     }

@@ -85,6 +85,33 @@ fn options_that_would_not_come_back_are_refused() {
 }
 
 #[test]
+fn only_an_odd_number_of_backslashes_continues_a_line() {
+    for count in 1..=6 {
+        for line_end in ["\n", "\r\n"] {
+            let text = format!("[S]\nX=a{}\nY=b\n", "\\".repeat(count));
+            let file = UnitFile::parse(&text.replace('\n', line_end)).unwrap();
+            let want = match count % 2 {
+                0 => vec![format!("a{}", "\\".repeat(count)), "b".to_owned()],
+                _ => vec![format!("a{} Y=b", "\\".repeat(count - 1))],
+            };
+            let values: Vec<_> = file.options().iter().map(|option| option.value.clone()).collect();
+            assert_eq!((values, file.text()), (want, text));
+            assert_eq!(UnitFile::parse_stored(&file.render()).unwrap(), file);
+            assert_eq!(UnitFile::from_options(&file.as_written()).unwrap(), file);
+        }
+    }
+}
+
+#[test]
+fn a_unit_that_an_earlier_release_stored_keeps_its_hash_and_text() {
+    let stored = "[S]\nX=a\\\\\nY=b\n";
+    let file = UnitFile::parse_stored(stored).unwrap();
+    assert_eq!(file.hash(), UnitFile::parse("[S]\nX=a\\ Y=b\n").unwrap().hash());
+    assert_eq!(file.render(), stored);
+    assert_eq!(UnitFile::from_options(&file.as_written()).unwrap(), file);
+}
+
+#[test]
 fn the_hash_is_fleets() {
     let file = UnitFile::parse("[Service]\nExecStart=/bin/sleep 100\n").unwrap();
     assert_eq!(file.hash().to_string(), "1c6fb6f3684bafb0c173d8b8b957ceff031180c1");
@@ -184,6 +211,7 @@ proptest! {
             let again = UnitFile::parse(&file.render()).unwrap();
             prop_assert_eq!(again.render(), file.render());
             prop_assert_eq!(again.hash(), file.hash());
+            prop_assert_eq!(UnitFile::parse_stored(&file.render()).unwrap(), again);
             let from_options = UnitFile::from_options(&file.as_written()).unwrap();
             prop_assert_eq!(from_options, file);
         }
@@ -199,7 +227,7 @@ proptest! {
             .collect();
         if let Ok(file) = UnitFile::from_options(&options) {
             let mut kept = file.options().to_vec();
-            let mut back = UnitFile::parse(&file.render()).unwrap().options().to_vec();
+            let mut back = UnitFile::parse_stored(&file.render()).unwrap().options().to_vec();
             kept.sort_by(|a, b| a.section.cmp(&b.section));
             back.sort_by(|a, b| a.section.cmp(&b.section));
             prop_assert_eq!(kept, back);
