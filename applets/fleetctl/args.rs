@@ -17,6 +17,15 @@ pub struct Fleetctl {
     /// a person's file for a closed cluster (PROA_IDENTITY, ~/.config/proa/identity)
     #[argh(option)]
     pub identity: Option<String>,
+    /// CA certificates to verify an https endpoint with
+    #[argh(option)]
+    pub ca_file: Option<String>,
+    /// client certificate for an https endpoint
+    #[argh(option)]
+    pub cert_file: Option<String>,
+    /// private key of --cert-file
+    #[argh(option)]
+    pub key_file: Option<String>,
     /// seconds to wait for one answer of fleetd (default 10)
     #[argh(option)]
     pub request_timeout: Option<f64>,
@@ -349,7 +358,7 @@ const SWITCHES: [&str; 14] = [
     "strict-host-key-checking",
 ];
 /// Global flags with a value, and whether the command line is the only place for them.
-const GLOBAL: [&str; 3] = ["endpoint", "identity", "request-timeout"];
+const GLOBAL: [&str; 6] = ["endpoint", "identity", "ca-file", "cert-file", "key-file", "request-timeout"];
 
 /// Reads a command line.
 ///
@@ -366,7 +375,7 @@ pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fl
             words.iter().map(|word| if matches!(*word, "-h" | "--h") { "--help" } else { word }).collect()
         }
     };
-    if words.iter().find(|word| !word.starts_with('-')) == Some(&"ssh") {
+    if command_word(&words) == Some("ssh") {
         return Err(old_flags::no_ssh("ssh"));
     }
     let mut parsed = Fleetctl::from_args(&["fleetctl"], &words)?;
@@ -377,6 +386,9 @@ pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fl
     if parsed.endpoint.is_none() {
         parsed.endpoint = from_env("FLEETCTL_ENDPOINT");
     }
+    parsed.ca_file = parsed.ca_file.or_else(|| from_env("FLEETCTL_CA_FILE"));
+    parsed.cert_file = parsed.cert_file.or_else(|| from_env("FLEETCTL_CERT_FILE"));
+    parsed.key_file = parsed.key_file.or_else(|| from_env("FLEETCTL_KEY_FILE"));
     if parsed.request_timeout.is_none()
         && let Some(text) = from_env("FLEETCTL_REQUEST_TIMEOUT")
     {
@@ -388,6 +400,17 @@ pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fl
             Err(refuse("--request-timeout", &seconds.to_string()))
         }
         Some(_) | None => Ok(parsed),
+    }
+}
+
+/// The first argument that is neither a flag nor the value of a global flag.
+fn command_word<'a>(words: &[&'a str]) -> Option<&'a str> {
+    match words {
+        [flag, _, rest @ ..] if flag.strip_prefix("--").is_some_and(|name| GLOBAL.contains(&name)) => {
+            command_word(rest)
+        }
+        [flag, rest @ ..] if flag.starts_with('-') => command_word(rest),
+        words => words.first().copied(),
     }
 }
 
@@ -423,67 +446,5 @@ fn with_globals_first(words: &[String]) -> Vec<String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    fn parse_line(line: &str, env: &[(&str, &str)]) -> Result<Fleetctl, EarlyExit> {
-        let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let env = |name: &str| env.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        parse(&args, &env)
-    }
-
-    #[test]
-    fn global_flags_stand_anywhere() {
-        #[rustfmt::skip]
-        let cases = [
-            ("--endpoint=http://a:1 list-units -l",             Some("http://a:1")),
-            ("-endpoint http://a:1 list-units --full=true",     Some("http://a:1")),
-            ("list-units --full --endpoint http://a:1",         Some("http://a:1")),
-            ("list-units -full -request-timeout=3",             Some("http://env:1")),
-        ];
-        for (line, endpoint) in cases {
-            let parsed = parse_line(line, &[("FLEETCTL_ENDPOINT", "http://env:1")]).unwrap();
-            assert_eq!(parsed.endpoint.as_deref(), endpoint, "{line}");
-            assert!(
-                matches!(parsed.command, Some(Command::ListUnits(ListUnits { full: true, .. }))),
-                "{line}"
-            );
-        }
-    }
-
-    #[test]
-    fn flags_and_units_mix() {
-        let parsed = parse_line("start a.service --no-block b -block-attempts=3", &[]).unwrap();
-        let Some(Command::Start(start)) = parsed.command else { panic!("{parsed:?}") };
-        assert_eq!((start.no_block, start.block_attempts), (true, 3));
-        assert_eq!(start.units, ["a.service", "b"]);
-    }
-
-    #[test]
-    fn help_is_help_in_every_spelling() {
-        for line in ["", "help", "--help", "-help", "-h", "--h"] {
-            let exit = parse_line(line, &[]).unwrap_err();
-            assert_eq!(exit.status, Ok(()), "{line}");
-            assert!(exit.output.contains("list-machines"), "{line}: {}", exit.output);
-        }
-        for line in ["help start", "start --help", "start -h"] {
-            let exit = parse_line(line, &[]).unwrap_err();
-            assert!(exit.output.contains("--block-attempts"), "{line}: {}", exit.output);
-        }
-    }
-
-    #[test]
-    fn bad_flags_are_named() {
-        for (line, want) in [
-            ("list-units --fulll", "--fulll"),
-            ("strat x", "strat"),
-            ("list-units --request-timeout=0", "give seconds"),
-            ("start --block-attempts=x a", "x"),
-        ] {
-            let exit = parse_line(line, &[]).unwrap_err();
-            assert_eq!(exit.status, Err(()), "{line}");
-            assert!(exit.output.contains(want), "{line}: {}", exit.output);
-        }
-    }
-}
+#[path = "args_test.rs"]
+mod tests;

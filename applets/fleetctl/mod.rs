@@ -2,6 +2,7 @@
 
 mod args;
 mod change;
+mod endpoint;
 mod forward;
 mod machines;
 mod names;
@@ -15,9 +16,7 @@ use std::{process::ExitCode, time::Duration};
 use args::Command;
 use change::Waiting;
 use proa_base::usage::Usage;
-use proa_fleet_daemon::client::Endpoint;
 use proa_fleet_model::registry::DesiredState;
-use proa_net::tls::Pass;
 use remote::Remote;
 
 use crate::Applet;
@@ -147,7 +146,9 @@ const STATUSES: &[(u8, &str)] = &[
 
 fn usage() -> Usage {
     let notes = vec![
-        "In the environment: FLEETCTL_ENDPOINT and FLEETCTL_REQUEST_TIMEOUT.".to_owned(),
+        "In the environment: FLEETCTL_ENDPOINT, FLEETCTL_CA_FILE, FLEETCTL_CERT_FILE, FLEETCTL_KEY_FILE and \
+         FLEETCTL_REQUEST_TIMEOUT."
+            .to_owned(),
         old_flags::note(),
     ];
     Usage { is_global: true, notes, statuses: STATUSES, ..crate::usage::of::<args::Fleetctl>(APPLET.name) }
@@ -165,15 +166,14 @@ fn main(args: Vec<String>) -> ExitCode {
         println!("fleetctl version {}", env!("CARGO_PKG_VERSION"));
         return ExitCode::SUCCESS;
     };
-    let endpoint = match parsed.endpoint.as_deref().map(str::parse::<Endpoint>).transpose() {
-        Ok(endpoint) => endpoint,
-        Err(error) => return proa_base::cli::fail("fleetctl", &error),
+    let (endpoint, warning) = match endpoint::choose(&parsed) {
+        Ok(chosen) => chosen,
+        Err(error) => return proa_base::cli::fail("fleetctl", &*error),
     };
-    let pass = match Pass::of_user(parsed.identity.clone()) {
-        Ok(pass) => pass,
-        Err(error) => return proa_base::cli::fail("fleetctl", &error),
-    };
-    let remote = remote(endpoint, pass, parsed.request_timeout.map(Duration::from_secs_f64));
+    if let Some(warning) = warning {
+        eprintln!("WARNING: {warning}");
+    }
+    let remote = Remote::new(endpoint, parsed.request_timeout.map(Duration::from_secs_f64));
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return proa_base::cli::fail("fleetctl", &error),
@@ -187,11 +187,6 @@ fn main(args: Vec<String>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// The fleetd to ask, and who asks it.
-fn remote(endpoint: Option<Endpoint>, pass: Option<Pass>, timeout: Option<Duration>) -> Remote {
-    Remote::new(endpoint.map(|endpoint| endpoint.opened_by(pass.map(Pass::for_people))), timeout)
 }
 
 /// Does one command; the exit status, or everything that went wrong.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use proa_net::tls::Pass;
+use proa_base::text::printable;
 
-use super::{APPLET, args, remote::Remote};
+use super::{APPLET, args, endpoint, remote::Remote};
 
 /// Somebody waits at his keyboard for the whole answer.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -12,13 +12,19 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Units of the cluster, each with what is wanted of it; none if fleetd does not answer at once.
 pub fn units_for_shell(words: &[String]) -> Vec<(String, String)> {
     let units = ask(words, async |remote| remote.units().await.unwrap_or_default());
-    units.into_iter().map(|unit| (unit.name, unit.desired_state)).collect()
+    units
+        .into_iter()
+        .map(|unit| (printable(&unit.name).into(), printable(&unit.desired_state).into()))
+        .collect()
 }
 
 /// Machines of the cluster, each with its address; none if fleetd does not answer at once.
 pub fn machines_for_shell(words: &[String]) -> Vec<(String, String)> {
     let machines = ask(words, async |remote| remote.machines().await.unwrap_or_default());
-    machines.into_iter().map(|machine| (machine.id, machine.primary_ip)).collect()
+    machines
+        .into_iter()
+        .map(|machine| (printable(&machine.id).into(), printable(&machine.primary_ip).into()))
+        .collect()
 }
 
 /// Asks the fleetd that the command line so far or the environment names.
@@ -28,12 +34,8 @@ fn ask<T: Default>(words: &[String], question: impl AsyncFnOnce(&Remote) -> T) -
         // A command may need an argument to be understood.
         let words = [words, &["x".to_owned()]].concat();
         let parsed = args::parse(&words, &|name| std::env::var(name).ok()).ok()?;
-        let pass = Pass::of_user(parsed.identity).ok()?;
-        let endpoint = match parsed.endpoint {
-            Some(endpoint) => Some(endpoint.parse().ok()?),
-            None => None,
-        };
-        let remote = super::remote(endpoint, pass, Some(PATIENCE));
+        let (endpoint, _) = endpoint::choose(&parsed).ok()?;
+        let remote = Remote::new(endpoint, Some(PATIENCE));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         runtime.block_on(async { tokio::time::timeout(PATIENCE, question(&remote)).await.ok() })
     };

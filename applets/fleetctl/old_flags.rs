@@ -7,16 +7,8 @@ use super::args::stop;
 /// Flags of the original that mean nothing here, for there is no way by SSH and one API; scripts have them.
 const PASSED_OVER: [&str; 4] = ["debug", "sudo", "experimental-api", "strict-host-key-checking"];
 /// The same, with a value.
-const PASSED_OVER_WITH_VALUE: [&str; 8] = [
-    "ca-file",
-    "cert-file",
-    "etcd-key-prefix",
-    "key-file",
-    "known-hosts-file",
-    "ssh-port",
-    "ssh-timeout",
-    "ssh-username",
-];
+const PASSED_OVER_WITH_VALUE: [&str; 5] =
+    ["etcd-key-prefix", "known-hosts-file", "ssh-port", "ssh-timeout", "ssh-username"];
 /// What the manual says of them.
 pub fn note() -> String {
     let names = PASSED_OVER.iter().chain(&PASSED_OVER_WITH_VALUE).map(|name| format!("--{name}"));
@@ -76,6 +68,7 @@ mod tests {
         };
         let pass = [
             "--debug --driver=API --strict-host-key-checking=false --ssh-username core list-units",
+            "--identity ssh list-units",
             "--known-hosts-file=/x --ssh-timeout=5 list-units --endpoint=http://a:1",
         ];
         for line in pass {
@@ -83,7 +76,9 @@ mod tests {
         }
         for (line, want) in [
             ("--tunnel=a list-units", "--tunnel: "),
-            ("ssh 0123 ls", "ssh: "),
+            ("ssh 0123 ls", "ssh: Proa"),
+            ("--endpoint=http://a:1 ssh x", "ssh: Proa"),
+            ("-identity ssh --request-timeout 3 --ca-file=c ssh x --endpoint http://a:1", "ssh: Proa"),
             ("--driver=etcd list-units", "leave the flag out"),
         ] {
             assert!(read(line, "").unwrap_err().output.contains(want), "{line}");
