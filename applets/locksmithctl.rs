@@ -8,11 +8,15 @@ use std::process::ExitCode;
 use proa_base::{
     flags,
     settings::list,
+    text::{printable, printable_lines},
     usage::{Argument, Flag, Usage, rows},
 };
 use proa_net::tls::Pass;
 use proa_update_engine::{
-    locksmith::{Error, Store, command, config::Config},
+    locksmith::{
+        Error, Store, command,
+        config::{Config, own_group},
+    },
     settings::Endpoints,
 };
 
@@ -41,7 +45,11 @@ const FLAGS: [Flag; 10] = [
         "url",
         "members of the store, parted by commas (default http://127.0.0.1:2379,http://127.0.0.1:4001)",
     ),
-    Flag::value("group", "name", "the lock of a group of machines"),
+    Flag::value(
+        "group",
+        "name",
+        "the lock group (default: this machine's update.lock-group; empty: the cluster's lock)",
+    ),
     Flag::value("etcd-cafile", "file", "CAs that members must have a certificate of"),
     Flag::value("etcd-certfile", "file", "our own certificate"),
     Flag::value("etcd-keyfile", "file", "its key"),
@@ -158,7 +166,7 @@ fn main(args: Vec<String>) -> ExitCode {
     };
     match runtime.block_on(run(&line, &words)) {
         Ok(text) => {
-            print!("{text}");
+            print!("{}", printable_lines(&text));
             ExitCode::SUCCESS
         }
         Err(text) => fail(&text),
@@ -166,14 +174,14 @@ fn main(args: Vec<String>) -> ExitCode {
 }
 
 fn fail(text: &str) -> ExitCode {
-    eprintln!("{text}");
+    eprintln!("{}", printable(text));
     ExitCode::FAILURE
 }
 
 /// Does one command; what to print, or what went wrong in the original's words
 /// where it had some.
 async fn run(line: &Line, words: &[&str]) -> Result<String, String> {
-    let group = line.value("group").unwrap_or_default();
+    let group = line.value("group").map_or_else(own_group, Ok).map_err(|error| error.to_string())?;
     let told = |what: &str, error: &Error| format!("Error {what}: {}", proa_base::cli::chain(error));
     let store = || {
         let endpoints = line.endpoints()?;
@@ -184,7 +192,7 @@ async fn run(line: &Line, words: &[&str]) -> Result<String, String> {
             let status = command::status(&store()?, &group).await;
             let status = status.map_err(|error| told("getting value", &error))?;
             Ok(match line.json {
-                true => format!("{}\n", serde_json::json!(status)),
+                true => format!("{}\n", printable(&serde_json::json!(status).to_string())),
                 false => status.to_string(),
             })
         }
@@ -212,7 +220,7 @@ async fn run(line: &Line, words: &[&str]) -> Result<String, String> {
             }
         }
         ["clear"] => Err("name the release to clear; locksmithctl status lists the suspect ones".to_owned()),
-        ["reboot"] => reboot(line, store()?).await,
+        ["reboot"] => reboot(line, group, store()?).await,
         [] | [_, ..] => {
             let command = words.join(" ");
             let hint = usage().hint(&[], words[0], "locksmithctl help lists commands");
@@ -231,13 +239,12 @@ fn holder(word: Option<&&str>) -> Result<String, String> {
     }
 }
 
-async fn reboot(line: &Line, store: Store) -> Result<String, String> {
+async fn reboot(line: &Line, group: String, store: Store) -> Result<String, String> {
     // The daemon's own settings say where bus and cluster init are, and how long to wait.
     let config = Config::load(&[]).map_err(|error| error.to_string())?;
     let endpoints = line.endpoints()?;
-    let group = line.value("group").unwrap_or(config.group);
     let config = Config { group, endpoints, ..config };
-    let tell = |text: &str| eprintln!("waits: {text}");
+    let tell = |text: &str| eprintln!("waits: {}", printable(text));
     let done = command::reboot(config, store, tell).await;
     done.map(|()| String::new())
         .map_err(|error| format!("Error rebooting: {}", proa_base::cli::chain(&error)))

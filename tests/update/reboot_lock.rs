@@ -397,3 +397,28 @@ fn the_lock_comes_back_after_a_boot_whatever_strategy_and_cluster_init_do() {
         wait_for("the intent to go", || runtime.block_on(get(&client, &key)).is_none().then_some(()));
     }
 }
+
+#[test]
+fn commands_use_the_machines_lock_group_and_escape_holders() {
+    let cluster = Cluster::start(1, &[]);
+    let endpoints = cluster.endpoints();
+    let on_worker = |words: &[&str]| {
+        let mut command = Command::new(proa());
+        command.args(["locksmithctl", "--endpoint", &endpoints.join(",")]).args(words).env_clear();
+        let output = command.env("UPDATE_ENGINE_LOCK_GROUP", "worker").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let holder = "a\nb\x1b[2J\u{9b}";
+    on_worker(&["set-max", "3"]);
+    on_worker(&["lock", holder]);
+    let status = on_worker(&["status"]);
+    assert!(status.starts_with("Available: 2\nMax: 3\n\nMACHINE ID\na\\nb\\u001b[2J\\u009b\n"), "{status}");
+    assert!(status.contains("\nLOCK GROUP\nworker\n") && !status.contains('\x1b'), "{status}");
+    let json = on_worker(&["status", "--json"]);
+    assert!(!json.contains('\u{9b}'));
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["holders"][0]["id"], holder);
+    assert!(on_worker(&["status", "--group="]).starts_with("Available: 1\nMax: 1\n"));
+    on_worker(&["unlock", holder]);
+    assert!(prints(&endpoints, &["status", "--group=worker"]).starts_with("Available: 3\n"));
+}

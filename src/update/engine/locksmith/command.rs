@@ -2,6 +2,7 @@
 
 use std::{fmt, time::Duration};
 
+use proa_base::text::printable;
 use proa_update_model::reboot::{
     fleetlock,
     lease::{Phase, Record, Standing, holder_key, intent_key, standing},
@@ -26,6 +27,9 @@ const MAX_ERRORS: usize = 10;
 /// What `status` says. The names of the fields are those of its JSON.
 #[derive(Debug, Serialize)]
 pub struct Status {
+    /// The lock group; empty for the lock of the whole cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub group: String,
     /// How many machines may take the lock now.
     pub available: i64,
     /// How many may hold it at a time.
@@ -57,6 +61,7 @@ pub async fn status(store: &Store, group: &str) -> Result<Status, Error> {
     let holder = |id: &String| Told { id: id.clone(), why: explain(id, records.machines.get(id)) };
     let suspects = records.suspects.iter();
     Ok(Status {
+        group: group.to_owned(),
         available: lock.semaphore,
         max: lock.max,
         holders: lock.holders().iter().map(holder).collect(),
@@ -73,17 +78,23 @@ impl fmt::Display for Status {
         writeln!(f, "Available: {}\nMax: {}", self.available, self.max)?;
         if !self.holders.is_empty() {
             writeln!(f, "\nMACHINE ID")?;
-            self.holders.iter().try_for_each(|holder| writeln!(f, "{}", holder.id))?;
+            self.holders.iter().try_for_each(|holder| writeln!(f, "{}", printable(&holder.id)))?;
             writeln!(f, "\nHOLDER\tWHY")?;
-            self.holders.iter().try_for_each(|holder| writeln!(f, "{}\t{}", holder.id, holder.why))?;
+            for Told { id, why } in &self.holders {
+                writeln!(f, "{}\t{}", printable(id), printable(why))?;
+            }
         }
         if !self.suspects.is_empty() {
             writeln!(f, "\nSUSPECT RELEASE\tWHY")?;
         }
         for Told { id, why } in &self.suspects {
+            let (id, why) = (printable(id), printable(why));
             writeln!(f, "{id}\t{why}; locksmithctl clear {id} lets machines boot it")?;
         }
-        self.this_machine.iter().try_for_each(|text| writeln!(f, "\nTHIS MACHINE\n{text}"))
+        if !self.group.is_empty() {
+            writeln!(f, "\nLOCK GROUP\n{}", printable(&self.group))?;
+        }
+        self.this_machine.iter().try_for_each(|text| writeln!(f, "\nTHIS MACHINE\n{}", printable(text)))
     }
 }
 

@@ -106,6 +106,22 @@ pub enum BadLocksmith {
     NoMachineId,
 }
 
+/// The settings that the original's environment variables give.
+fn old_variables() -> impl Iterator<Item = (String, String)> {
+    OLD_NAMES.iter().filter_map(|(variable, setting)| {
+        let value = std::env::var(variable).ok().filter(|value| !value.is_empty())?;
+        Some(((*setting).to_owned(), value))
+    })
+}
+
+/// This machine's `update.lock-group`; empty for the lock of the whole cluster.
+///
+/// # Errors
+/// An invalid setting in the environment.
+pub fn own_group() -> Result<String, BadSetting> {
+    Ok(settle(&[], old_variables())?.0.get("lock-group").to_owned())
+}
+
 impl Config {
     /// Settles the settings from `args`, the environment, the kernel command line
     /// and `update.conf`.
@@ -113,11 +129,7 @@ impl Config {
     /// # Errors
     /// [`BadLocksmith`], with the spelling that the user wrote.
     pub fn load(args: &[String]) -> Result<Self, BadLocksmith> {
-        let old = OLD_NAMES.iter().filter_map(|(variable, setting)| {
-            let value = std::env::var(variable).ok().filter(|value| !value.is_empty())?;
-            Some(((*setting).to_owned(), value))
-        });
-        let (settings, refused) = settle(args, old)?;
+        let (settings, refused) = settle(args, old_variables())?;
         Self::from_settings(&settings, refused)
     }
 
