@@ -83,6 +83,12 @@ fn main(args: Vec<String>) -> ExitCode {
 fn wrong(words: &str) -> Option<String> {
     let fault = proa_boot::check_words(words).err();
     let words = cmdline::parse(words);
+    if let Some(word) = words.iter().find(|word| word.key != "proa.key" && proa_boot::holds_key(word)) {
+        // A parameter without a value is the key itself, which must not be printed.
+        let name = if word.value.is_some() && word.key.len() < 32 { &word.key } else { "" };
+        let hint = "did you mean proa.key? Write proa.key=KEY, without spaces";
+        return Some(format!("cluster key under the unknown parameter name {name:?}; {hint}"));
+    }
     let fault = fault.or_else(|| review(&KNOWN, &words).into_iter().next());
     // With a bad one the store of the new machine would not start.
     let key = cmdline::last(&words, "proa.key").map(str::parse::<Keys>);
@@ -148,5 +154,20 @@ fn refusal(cluster: &str, closer: Closer, takes_open: bool) -> Option<String> {
             "cluster {cluster} on this network is closed by a key that this system does not have: put it into \
              key.txt beside cmdline.txt; root finds it in /var/lib/proa/key on each machine"
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_key_under_a_misspelt_name_is_refused_and_not_printed() {
+        let key = proa_key::ClusterKey::from_random([1; 16]).reveal();
+        assert_eq!(super::wrong(&format!("proa.key={key}")), None);
+        for name in
+            ["PROA.KEY=", "Proa.key=", "proa_key=", "proa-key=", "proa.kye=", "proa.key = ", "proa.key:"]
+        {
+            let error = super::wrong(&format!("quiet {name}{key}")).expect(name);
+            assert!(error.contains("did you mean proa.key?") && !error.contains(&key[..9]), "{error}");
+        }
     }
 }

@@ -44,15 +44,21 @@ pub fn parse(line: &str) -> Vec<Word> {
 /// Takes the words with this key out of a command line: the rest as it was, and the value
 /// of the last one.
 pub fn take(line: &str, key: &str) -> (String, Option<String>) {
-    let (mut rest, mut taken) = (Vec::new(), None);
+    let (rest, mut taken) = partition(line, |word| word.key == key);
+    (rest, taken.pop().and_then(|word| word.value))
+}
+
+/// Removes the parameters that `is_removed` selects: the rest of the line as it was, and those.
+pub fn partition(line: &str, is_removed: impl Fn(&Word) -> bool) -> (String, Vec<Word>) {
+    let (mut rest, mut taken) = (Vec::new(), Vec::new());
     let mut quoted = false;
     let parts = line.split(|c: char| {
         quoted ^= c == '"';
         c.is_whitespace() && !quoted
     });
     for part in parts.filter(|part| !part.is_empty()) {
-        match parse(part).pop().filter(|word| word.key == key) {
-            Some(word) => taken = word.value,
+        match parse(part).pop().filter(&is_removed) {
+            Some(word) => taken.push(word),
             None => rest.push(part),
         }
     }

@@ -4,13 +4,21 @@
 //! the boot partition. Everybody reads the command line, so the key is taken out of it
 //! before that is shown. What a machine was given once it keeps: a key that is changed
 //! while the machine runs stays changed, until other words come.
+//!
+//! A key under a misspelt parameter name is removed from the command line too. It is used only
+//! on a machine's first boot: a running cluster would lose a member that suddenly required it.
 
 use crate::{
     console,
     error::StartError,
-    mounts::{RUN_FOLDER, told},
+    identity,
+    mounts::{RUN_FOLDER, in_new_root, told},
 };
-use proa_base::{cmdline, file, text::decode_any};
+use proa_base::{
+    cmdline::{self, Word},
+    file,
+    text::decode_any,
+};
 use proa_key::{BadFile, Keys};
 use std::{
     fs,
@@ -34,13 +42,53 @@ fn taken() -> PathBuf {
     Path::new(RUN_FOLDER).join("key")
 }
 
+/// The same for a key under a misspelt parameter name.
+fn taken_misspelt() -> PathBuf {
+    Path::new(RUN_FOLDER).join("misspelt-key")
+}
+
+/// A command line, separated from the keys in it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Split {
+    /// The other parameters.
+    pub rest: String,
+    /// The value of the last `proa.key`.
+    pub key: Option<String>,
+    /// A key under another name or none, as in `PROA.KEY=KEY` and `proa.key = KEY`.
+    pub misspelt: Option<String>,
+}
+
+/// Separates a command line from every parameter that [`holds_key`].
+pub fn split(line: &str) -> Split {
+    let (rest, removed) = cmdline::partition(line, holds_key);
+    let (mut exact, others): (Vec<Word>, Vec<Word>) = removed.into_iter().partition(|word| word.key == WORD);
+    let mistyped = || others.iter().rev().find_map(|word| word.value.clone());
+    let misspelt = others.iter().rev().find_map(valid_key_in).or_else(mistyped);
+    Split { rest, key: exact.pop().and_then(|word| word.value), misspelt }
+}
+
+/// Whether a parameter is named like `proa.key` or contains a valid key.
+pub fn holds_key(word: &Word) -> bool {
+    let letters: String = word.key.chars().filter(char::is_ascii_alphanumeric).collect();
+    letters.eq_ignore_ascii_case("proakey") || valid_key_in(word).is_some()
+}
+
+/// Keys have a 32-bit checksum, so no other value is mistaken for one.
+fn valid_key_in(word: &Word) -> Option<String> {
+    let last = word.value.as_ref().unwrap_or(&word.key).rsplit(['=', ':']).next()?;
+    let bare = last.trim_matches(|c: char| !c.is_ascii_alphanumeric());
+    bare.parse::<Keys>().is_ok().then(|| bare.to_owned())
+}
+
 /// A command line without the key, which is laid aside for root alone.
 ///
 /// # Errors
 /// The system's.
 pub fn take_out(line: &str) -> std::io::Result<String> {
-    let (rest, key) = cmdline::take(line, WORD);
-    key.map_or(Ok(()), |key| file::replace_secret(&taken(), key.as_bytes()))?;
+    let Split { rest, key, misspelt } = split(line);
+    for (path, key) in [(taken(), key), (taken_misspelt(), misspelt)] {
+        key.map_or(Ok(()), |key| file::replace_secret(&path, key.as_bytes()))?;
+    }
     Ok(rest)
 }
 
@@ -69,7 +117,25 @@ pub fn of_next_start(kept: &Path, boot: &Path) -> Result<Option<Keys>, BadFile> 
 /// # Errors
 /// It cannot be written down.
 pub fn keep(kept: &Path, boot: &Path) -> Result<(), StartError> {
-    if let Some(given) = given(boot) {
+    let misspelt = fs::read_to_string(taken_misspelt()).ok().filter(|key| !key.trim().is_empty());
+    let is_first_boot = !identity::path(&in_new_root("var/lib/proa")).exists();
+    keep_one_of(kept, given(boot), misspelt, is_first_boot)
+}
+
+fn keep_one_of(
+    kept: &Path,
+    given: Option<String>,
+    misspelt: Option<String>,
+    is_first_boot: bool,
+) -> Result<(), StartError> {
+    let is_used = given.is_none() && is_first_boot;
+    if misspelt.is_some() {
+        let result = if is_used { "using it" } else { "ignoring it" };
+        console::say_for_the_log(format_args!(
+            "found a cluster key under a misspelt kernel parameter; {result}. Write {WORD}=KEY, without spaces"
+        ));
+    }
+    if let Some(given) = given.or(misspelt.filter(|_| is_used)) {
         take(kept, &given).inspect_err(|_| {
             // A full disk takes an empty file, with which the store does not start. Without one it
             // would be open, which nobody asked for.
@@ -209,5 +275,49 @@ mod tests {
         assert_eq!(found.as_deref(), Some(b"abcd".as_slice()));
         assert_eq!(of_structure(&raw(b"io.systemd.credential:proa.keys=a\0\0")), None);
         assert_eq!(of_structure(&[11]), None);
+    }
+
+    #[test]
+    fn a_key_leaves_the_command_line_under_any_name() {
+        let key = text(1);
+        let names = [
+            "PROA.KEY=",
+            "Proa.key=",
+            "proa_key=",
+            "proa-key=",
+            "proa.kye=",
+            "proa.key:",
+            "key=",
+            "x=y=",
+            "",
+        ];
+        for name in names.into_iter().chain(["proa.key= ", "proa.key ="]) {
+            for value in [key.clone(), format!("'{key}'"), format!("\"{key}\"")] {
+                let Split { rest, misspelt, .. } = split(&format!("a=1 {name}{value} b"));
+                assert_eq!((rest.as_str(), misspelt.as_ref()), ("a=1 b", Some(&key)), "{name}{value}");
+            }
+        }
+        let want = |rest: &str, key: Option<&str>, misspelt: Option<&str>| Split {
+            rest: rest.to_owned(),
+            key: key.map(str::to_owned),
+            misspelt: misspelt.map(str::to_owned),
+        };
+        assert_eq!(split(&format!("proa.key = {key},open")), want("=", None, Some(&format!("{key},open"))));
+        assert_eq!(split(&format!("proa.key={key}")), want("", Some(&key), None));
+        assert_eq!(split(&format!("PROA_KEY={}", &key[1..])), want("", None, Some(&key[1..])));
+        let other = "proa.key-file=/k systemd.machine_id=0123456789abcdef0123456789abcdef";
+        assert_eq!(split(other), want(other, None, None));
+    }
+
+    #[test]
+    fn a_misspelt_key_is_used_only_by_a_new_machine_without_another_key() {
+        for (given, is_first_boot, want) in
+            [(None, true, Some(1)), (None, false, None), (Some(2), true, Some(2))]
+        {
+            let folder = tempfile::tempdir().unwrap();
+            let file = &folder.path().join("key");
+            keep_one_of(file, given.map(text), Some(text(1)), is_first_boot).unwrap();
+            assert_eq!(fs::read_to_string(file).ok(), want.map(|byte| text(byte) + "\n"));
+        }
     }
 }

@@ -2,10 +2,10 @@
 //! is not in it.
 
 use crate::{
-    cluster_key::{self, WORD},
+    cluster_key,
     mounts::{self, MountError, RUN_FOLDER, told},
 };
-use proa_base::cmdline::{self, Word, last};
+use proa_base::cmdline::{self, Word};
 use std::{fs, path::Path};
 
 const COMMAND_LINE: &str = "/proc/cmdline";
@@ -35,7 +35,7 @@ pub fn put_over_command_line(change: impl FnOnce(&str) -> String) -> Result<(), 
 /// # Errors
 /// The command line cannot be covered.
 pub fn hide_key() -> Result<(), MountError> {
-    if last(&command_line(), WORD).is_some() {
+    if command_line().iter().any(cluster_key::holds_key) {
         put_over_command_line(str::to_owned)?;
     }
     Ok(())

@@ -36,6 +36,7 @@ mod units;
 mod watchdog;
 
 pub use boot_partition::check_words;
+pub use cluster_key::holds_key;
 pub use error::InstallError;
 pub use install::{Installation, list_disks};
 pub use new_key::{known_key, make_key, take_key_out};

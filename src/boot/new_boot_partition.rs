@@ -59,9 +59,9 @@ fn put(folder: &Path, words: Option<&str>, keys: Option<&Keys>) -> Result<(), In
     let (path, key) = (folder.join(WORDS_FILE), folder.join(cluster_key::FILE));
     let copied = fs::read(&path).map(|bytes| decode_any(&bytes)).unwrap_or_default();
     // One among the copied words would be stronger than the file.
-    let without_key = |line: &str| match cmdline::take(line, cluster_key::WORD) {
-        (rest, Some(_)) => rest,
-        (_, None) => line.to_owned(),
+    let without_key = |line: &str| match cmdline::parse(line).iter().any(cluster_key::holds_key) {
+        true => cluster_key::split(line).rest,
+        false => line.to_owned(),
     };
     let copied: Vec<String> = copied.lines().map(without_key).collect();
     write(&path, &format!("{}\n", words.map_or_else(|| copied.join("\n"), str::to_owned)))?;
