@@ -9,6 +9,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 use args::Command;
 use http::Method;
+use proa_base::text::{printable, printable_lines};
 use proa_net::tls::{Pass, TlsFiles};
 use proa_update_model::omaha::bare_id;
 use proa_update_server::client::{self, Endpoint};
@@ -114,18 +115,16 @@ fn main(args: Vec<String>) -> ExitCode {
         println!("omahactl version {}", env!("CARGO_PKG_VERSION"));
         return ExitCode::SUCCESS;
     };
-    let tls = match parsed.cacert.clone() {
-        None => {
-            Pass::of_user(parsed.identity.clone()).map(|pass| pass.map(Pass::for_people).unwrap_or_default())
-        }
-        trusted_ca => Ok(TlsFiles { trusted_ca, ..TlsFiles::default() }),
-    };
-    let tls = match tls {
-        Ok(tls) => tls,
+    let pass = match Pass::of_user(parsed.identity.clone()) {
+        Ok(pass) => pass,
         Err(error) => return proa_base::cli::fail("omahactl", &error),
     };
+    let tls = match parsed.cacert.clone() {
+        None => pass.clone().map(Pass::for_people).unwrap_or_default(),
+        trusted_ca => TlsFiles { trusted_ca, ..TlsFiles::default() },
+    };
     let endpoint = match parsed.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT).parse::<Endpoint>() {
-        Ok(endpoint) => endpoint.opened_by(tls),
+        Ok(endpoint) => endpoint.opened_by(tls).signed_by(pass),
         Err(error) => return proa_base::cli::fail("omahactl", &error),
     };
     let app = match name(&bare_id(parsed.app.as_deref().unwrap_or_default())) {
@@ -138,7 +137,7 @@ fn main(args: Vec<String>) -> ExitCode {
     };
     match runtime.block_on(run(&Remote { endpoint, app }, command)) {
         Ok(text) => {
-            print!("{text}");
+            print!("{}", printable_lines(&text));
             ExitCode::SUCCESS
         }
         Err(error) => proa_base::cli::fail("omahactl", &error),
@@ -204,7 +203,7 @@ async fn run(remote: &Remote, command: &Command) -> Result<String, Error> {
 
 /// What the server has said, as people read it or as it is.
 fn told(as_json: bool, value: &Value, text: impl FnOnce(&Value) -> String) -> String {
-    if as_json { format!("{value}\n") } else { text(value) }
+    if as_json { format!("{}\n", printable(&value.to_string())) } else { text(value) }
 }
 
 async fn set_channel(remote: &Remote, channel: &str, version: &str) -> Result<String, Error> {

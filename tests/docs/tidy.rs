@@ -26,7 +26,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/fleet/daemon", "proa-fleet-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-net"]),
     ("src/update/disk",   "proa-update-disk",   Kind::Io,   &["proa-update-model"]),
     ("src/update/engine", "proa-update-engine", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-update-disk", "proa-update-model", "proa-net"]),
-    ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-update-model", "proa-net"]),
+    ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-update-model", "proa-net"]),
     ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &[]),

@@ -408,19 +408,28 @@ impl Machine {
         data
     }
 
+    /// The flags of an updater that runs on this machine and asks at once, without a bus or a store.
+    pub fn flags_of_updater(&self) -> Vec<String> {
+        let files = [
+            ("boot-record", "boot.json"),
+            ("boot-folder", "boot"),
+            ("state-folder", "state"),
+            ("keys-file", "keys.json"),
+            ("payload-key", "update-payload-key.pub.pem"),
+        ];
+        let files = files.map(|(flag, name)| format!("--{flag}={}", self.folder.join(name).display()));
+        let fixed = ["--bus=", "--endpoints=", "--poll-interval=150ms", "--machine-id=m"];
+        fixed.map(str::to_owned).into_iter().chain(files).collect()
+    }
+
     /// Starts the updater, which asks at once.
     pub fn start(&self, server: &Server, more: &[&str]) -> Engine {
         let log = self.folder.join("log");
-        let path = |name: &str| self.folder.join(name).display().to_string();
         let address = server.url.trim_start_matches("http://");
         let child = Command::new(proa())
-            .args(["update_engine", "--bus=", "--endpoints=", "--poll-interval=150ms", "--machine-id=m"])
+            .arg("update_engine")
+            .args(self.flags_of_updater())
             .arg(format!("--server={}/{address}/", server.url))
-            .arg(format!("--boot-record={}", path("boot.json")))
-            .arg(format!("--boot-folder={}", path("boot")))
-            .arg(format!("--state-folder={}", path("state")))
-            .arg(format!("--keys-file={}", path("keys.json")))
-            .arg(format!("--payload-key={}", path("update-payload-key.pub.pem")))
             .args(more)
             .env_clear()
             .stdin(Stdio::null())

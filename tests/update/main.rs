@@ -4,6 +4,7 @@
 
 mod again;
 mod attacks;
+mod authentication;
 mod bad_moves;
 mod bus;
 mod condemned;
@@ -14,3 +15,4 @@ mod proxies;
 mod reboot_lock;
 mod rollback;
 mod tls;
+mod watchdog;

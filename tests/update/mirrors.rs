@@ -102,3 +102,41 @@ fn a_server_that_knows_no_ranges_is_gone_on_with() {
     // Once for what was cut off, once for the head again, once for the rest.
     assert_eq!(asked.load(Ordering::Relaxed), 3);
 }
+
+#[test]
+fn a_login_page_is_a_download_error_that_blames_no_release() {
+    const PAGE: &str = "<!DOCTYPE html><title>Sign in</title>";
+    let folder = tempfile::tempdir().unwrap();
+    let publisher = Publisher::new(&folder.path().join("keys"));
+    let release = publisher.release(&system(MIB, 2), None, &Wish::default());
+    let machine = Machine::new(&folder.path().join("machine"), 4, &publisher, &system(MIB, 1));
+    let size = release.payload.len();
+    let announced = |length: usize| format!("200 OK\r\nContent-Type: text/html\r\nContent-Length: {length}");
+    #[rustfmt::skip]
+    let pages = [
+        (announced(4096),                                              4096,     "text/html of 4096 bytes".to_owned()),
+        (announced(size),                                              size,     format!("text/html of {size} bytes")),
+        (announced(size + 1),                                          size + 1, format!("text/html of {} bytes", size + 1)),
+        ("200 OK\r\nContent-Type: application/json".to_owned(),        size / 2, "application/json of unknown length".to_owned()),
+        ("206 Partial\r\nContent-Range: bytes 0-4095/4096".to_owned(), 4096,     "untyped content of 4096 bytes".to_owned()),
+    ];
+    for (head, length, named) in pages {
+        machine.reset();
+        let asked = AtomicU64::new(0);
+        // Both mirrors send the page in the first attempt; then they send the payload.
+        let server = two_places(&release, move |got, release, stream| {
+            if asked.fetch_add(1, Ordering::Relaxed) >= 2 {
+                return payload_part(stream, got, &release.payload);
+            }
+            let page = PAGE.to_owned() + &" ".repeat(length - PAGE.len());
+            let _ = write!(stream, "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{page}");
+        });
+        let mut engine = machine.start(&server, &[]);
+        engine.wait_for("the update", |_| machine.is_updated());
+        let want = format!("/second/{WHOLE} returned {named} instead of a payload of {size} bytes");
+        assert!(engine.log().contains(&want), "{}", engine.log());
+        let codes: Vec<u32> =
+            server.events.lock().unwrap().iter().filter_map(|event| event.error_code).collect();
+        assert_eq!(codes, [proa_update_model::error_code::ErrorCode::Http.number()], "{named}");
+    }
+}

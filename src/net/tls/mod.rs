@@ -14,6 +14,7 @@ mod name;
 mod p521;
 mod pass;
 mod refusal;
+pub mod request_signature;
 mod roots;
 pub mod server;
 mod signature;

@@ -17,7 +17,7 @@ use zbus::Connection;
 use crate::{
     daemon::{Updater, now_unix_s},
     error::Error,
-    install, state, systemd,
+    install, state, systemd, watchdog,
 };
 
 /// Between two looks at the machine's health.
@@ -76,7 +76,7 @@ impl Updater {
                     give_up(bus.as_ref()).await;
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            watchdog::sleep(LOOK_EVERY).await;
         }
     }
 
@@ -233,7 +233,7 @@ async fn give_up(bus: Option<&Connection>) {
     if let Some(bus) = bus
         && systemd::reboot(bus).await.is_ok()
     {
-        tokio::time::sleep(ORDERLY_REBOOT).await;
+        watchdog::sleep(ORDERLY_REBOOT).await;
     }
     // SAFETY: system calls without memory of ours. What is not written by now is
     // written by sync(2).

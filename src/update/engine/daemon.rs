@@ -35,6 +35,7 @@ use crate::{
     settings::Config,
     state,
     store::Store,
+    watchdog,
 };
 
 /// Wishes that wait. One is enough for each kind.
@@ -63,6 +64,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
     }
     // Whoever started this may not listen; that changes nothing.
     let _ = proa_base::notify::notify("READY=1");
+    watchdog::start();
     tokio::select! {
         ended = updater.work(commands) => return ended,
         _ = terminate.recv() => {}
@@ -191,6 +193,7 @@ impl Updater {
         self.show(&state);
         let mut tell = Instant::now() + TELL_EVERY;
         loop {
+            watchdog::progress();
             tokio::select! {
                 () = tokio::time::sleep_until(due), if polls => {
                     state = self.attempt(state).await;
@@ -277,7 +280,7 @@ impl Updater {
             // It has to run for a while, and not to show that all is well, for nothing may be:
             // the store may lack the machines that still run what this one was taken back from.
             engine::Start::WentBack => {
-                tokio::time::sleep(self.config.good_after.saturating_sub(since_boot())).await;
+                watchdog::sleep(self.config.good_after.saturating_sub(since_boot())).await;
                 install::mark_good(&*self.medium, &self.disk, self.record.slot)?;
             }
             engine::Start::NeedReboot(installed) => {

@@ -119,8 +119,10 @@ impl Error {
                 ErrorCode::HttpStatus(*status)
             }
             Self::Http(_) => ErrorCode::Http,
-            Self::Message(BadMessage::Xml(_)) => ErrorCode::XmlParse,
-            Self::Message(_) | Self::Server(_) | Self::OtherSystem => ErrorCode::ResponseInvalid,
+            // A response that is no offer says nothing about any release.
+            Self::Message(_) => ErrorCode::XmlParse,
+            Self::Server(_) => ErrorCode::Request,
+            Self::OtherSystem => ErrorCode::ResponseInvalid,
             Self::Refused(refusal) => refusal.error_code(),
             Self::Policy { code, .. } => *code,
             Self::Payload(fault) => fault.error_code(),
@@ -142,8 +144,13 @@ impl Error {
 
     /// Whether the same may succeed when it is tried again in a moment.
     pub fn is_of_the_transfer(&self) -> bool {
-        matches!(self, Self::Http(error) if !matches!(error, HttpError::Redirect { .. } | HttpError::TooLong { .. }))
+        matches!(self, Self::Http(error) if !matches!(error, HttpError::Redirect { .. } | HttpError::TooLong { .. } | HttpError::Unexpected { .. }))
             || matches!(self, Self::Cut { .. })
+    }
+
+    /// Whether the part that is already downloaded stays valid for the next attempt.
+    pub fn is_resumable(&self) -> bool {
+        self.is_of_the_transfer() || matches!(self, Self::Http(HttpError::Unexpected { .. }))
     }
 
     /// Whether the update server has answered, and there is nothing for this machine.

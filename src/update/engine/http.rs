@@ -13,7 +13,10 @@ use proa_net::{
     tls::{ClientTls, TlsError, TlsFiles, is_untrusted},
     web::{BadTarget, Line, Proxies, Target},
 };
+use proa_update_model::payload::MAGIC;
 use tokio::time::{Instant, timeout};
+
+use crate::watchdog;
 
 /// For name, connection and TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -116,6 +119,16 @@ pub enum HttpError {
         /// What it may be.
         most: u64,
     },
+    /// The response is another document, such as the login page of a proxy or a CDN.
+    #[error("{url} returned {got} instead of {want}; check for a login page or a proxy in front of it")]
+    Unexpected {
+        /// The requested URL.
+        url: String,
+        /// The content type and length of the response.
+        got: String,
+        /// The expected document.
+        want: String,
+    },
     /// The server sends another part than was asked for.
     #[error("{url} sends {got} where {want} was asked for")]
     Range {
@@ -185,6 +198,7 @@ impl Http {
         url: &Url,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpError> {
+        watchdog::progress();
         let line = self.connect(url).await?;
         let lost = |source| HttpError::Lost { url: url.to_string(), source };
         let exchange = async {
@@ -217,22 +231,39 @@ impl Http {
     ///
     /// # Errors
     /// [`HttpError`].
-    pub async fn post(&mut self, url: &Url, body: String, most: usize) -> Result<Vec<u8>, HttpError> {
-        let request = request(Method::POST, url)
+    pub async fn post(
+        &mut self,
+        url: &Url,
+        headers: &[(&str, String)],
+        body: String,
+        most: usize,
+    ) -> Result<Vec<u8>, HttpError> {
+        let request = headers
+            .iter()
+            .fold(request(Method::POST, url), |request, (name, value)| request.header(*name, value))
             .header(header::CONTENT_TYPE, "text/xml")
             .body(Full::new(body.into()))
             .expect("a URL that was parsed makes a request");
         let answer = self.send(url, request).await?;
+        let is_page = content_type(&answer).to_ascii_lowercase().contains("html");
+        let unexpected = unexpected(url, &answer, "an Omaha response".to_owned());
         let mut body = Download::new(url, answer.into_body(), most as u64, self.stall_after)?;
         let mut bytes = Vec::new();
         while let Some(part) = body.next().await? {
             bytes.extend_from_slice(&part);
+        }
+        // Some servers label every response as HTML.
+        if is_page && !String::from_utf8_lossy(&bytes).contains("<response") {
+            return Err(unexpected);
         }
         Ok(bytes)
     }
 
     /// Asks for the bytes of `url`, which has `size` of them, from `from` up to `end` (not
     /// included). A server that does not know ranges also sends what is behind them.
+    ///
+    /// A response that announces another size, or starts without a payload's magic number, is
+    /// [`HttpError::Unexpected`]. Its bytes must not reach the hash checks, which blame the release.
     ///
     /// # Errors
     /// [`HttpError`].
@@ -244,22 +275,40 @@ impl Http {
             .expect("a URL that was parsed makes a request");
         let answer = self.send(url, request).await?;
         let wrong = |got: String| HttpError::Range { url: url.to_string(), got, want: want.clone() };
-        let (skip, most) = match answer.status() {
+        let (skip, most, total) = match answer.status() {
             StatusCode::PARTIAL_CONTENT => {
                 let range = answer.headers().get(header::CONTENT_RANGE);
                 let range = range.and_then(|range| range.to_str().ok()).unwrap_or_default();
                 if !range.starts_with(&format!("bytes {from}-")) {
                     return Err(wrong(range.chars().take(100).collect()));
                 }
-                (0, end - from)
+                (0, end - from, range.rsplit_once('/').and_then(|(_, total)| total.parse().ok()))
             }
-            StatusCode::OK => (from, size),
+            StatusCode::OK => (from, size, answer.body().size_hint().exact()),
             other => return Err(wrong(other.to_string())),
         };
+        let unexpected = unexpected(url, &answer, format!("a payload of {size} bytes"));
+        if total.is_some_and(|total| total != size) {
+            return Err(unexpected);
+        }
         let mut download = Download::new(url, answer.into_body(), most, self.stall_after)?;
         download.skip = skip;
+        download.magic = (skip == from).then_some((MAGIC, unexpected));
         Ok(download)
     }
+}
+
+fn content_type(answer: &Response<Incoming>) -> String {
+    let value = answer.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    value.unwrap_or("untyped content").chars().take(100).collect()
+}
+
+fn unexpected(url: &Url, answer: &Response<Incoming>, want: String) -> HttpError {
+    let range = answer.headers().get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
+    let total = range.and_then(|range| range.rsplit_once('/')?.1.parse().ok());
+    let length = total.or(answer.body().size_hint().exact());
+    let length = length.map_or_else(|| "unknown length".to_owned(), |length| format!("{length} bytes"));
+    HttpError::Unexpected { url: url.to_string(), got: format!("{} of {length}", content_type(answer)), want }
 }
 
 fn request(method: Method, url: &Url) -> http::request::Builder {
@@ -277,6 +326,8 @@ pub struct Download {
     most: u64,
     left: u64,
     skip: u64,
+    /// The bytes that the body must continue with, and the error if it does not.
+    magic: Option<(&'static [u8], HttpError)>,
     stall_after: Duration,
     window_began: Instant,
     window_bytes: u64,
@@ -290,7 +341,17 @@ impl Download {
             return Err(HttpError::TooLong { url, most });
         }
         let window_began = Instant::now();
-        Ok(Self { url, body, most, left: most, skip: 0, stall_after, window_began, window_bytes: 0 })
+        Ok(Self {
+            url,
+            body,
+            most,
+            left: most,
+            skip: 0,
+            magic: None,
+            stall_after,
+            window_began,
+            window_bytes: 0,
+        })
     }
 
     /// The next bytes; `None` at the end of the body.
@@ -301,6 +362,7 @@ impl Download {
     pub async fn next(&mut self) -> Result<Option<Bytes>, HttpError> {
         loop {
             let slow = |url: &String| HttpError::Slow { url: url.clone(), what: "sends too slowly" };
+            watchdog::progress_after(self.stall_after);
             let window_ends = self.window_began + self.stall_after;
             let frame = match tokio::time::timeout_at(window_ends, self.body.frame()).await {
                 Ok(None) => return Ok(None),
@@ -316,6 +378,13 @@ impl Download {
                 }
             };
             let Ok(mut bytes) = frame.into_data() else { continue };
+            if let Some((magic, unexpected)) = self.magic.take() {
+                let (now, later) = magic.split_at(magic.len().min(bytes.len()));
+                if !bytes.starts_with(now) {
+                    return Err(unexpected);
+                }
+                self.magic = (!later.is_empty()).then_some((later, unexpected));
+            }
             let count = bytes.len() as u64;
             self.left = self
                 .left

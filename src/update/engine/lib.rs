@@ -21,6 +21,7 @@ pub mod store;
 mod survey;
 mod systemd;
 mod telling;
+mod watchdog;
 mod wishes;
 
 pub use daemon::run;

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use proa_net::tls::{Pass, request_signature};
 use proa_update_model::{
     boot_record::BootRecord,
     error_code::ErrorCode,
@@ -14,6 +15,7 @@ use proa_update_model::{
         bare_id,
     },
     payload::Expected,
+    rollout::membership::{CHALLENGE_HEADER, Challenge},
     version::Version,
 };
 
@@ -24,6 +26,8 @@ use crate::{
     state,
 };
 
+/// Requests of one exchange: one for a challenge, a signed one, and one more if that was stale.
+const REQUESTS_MAX: usize = 3;
 /// Most URLs of one payload that are tried.
 const URLS_MAX: usize = 8;
 /// What a server says that does not know the machine's group. Source: Nebraska, `omaha`.
@@ -118,8 +122,26 @@ impl Asker<'_> {
                    and locksmithd, or update.server=URL on the kernel command line"
                     .to_owned(),
         })?;
-        let body = http.post(server, request.render(), DOCUMENT_BYTES_MAX).await?;
-        Ok(Response::parse(&body)?)
+        let document = request.render();
+        // A key that cannot be read was reported at the start, and must not stop updates.
+        let pass = Pass::of_machine().unwrap_or_default();
+        let mut headers: Vec<_> = pass.iter().map(|_| (CHALLENGE_HEADER, "wanted".to_owned())).collect();
+        for _ in 0..REQUESTS_MAX {
+            let body = http.post(server, &headers, document.clone(), DOCUMENT_BYTES_MAX).await?;
+            let (Some(pass), Some(challenge)) = (&pass, Challenge::of_response(&body)) else {
+                return Ok(Response::parse(&body)?);
+            };
+            headers = match request_signature::sign(pass, &challenge.message(document.as_bytes())) {
+                Ok(signature) => {
+                    vec![(CHALLENGE_HEADER, challenge.to_string()), (request_signature::HEADER, signature)]
+                }
+                Err(error) => {
+                    tracing::warn!("cannot sign the update request: {}", proa_base::cli::chain(&error));
+                    Vec::new()
+                }
+            };
+        }
+        Err(Error::Server("that each signed request is stale; check the servers' clocks".to_owned()))
     }
 
     /// Tells the server what has happened.

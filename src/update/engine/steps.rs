@@ -21,7 +21,7 @@ use crate::{
     install::{self, Slot},
     offer::{Answer, Asker, Offer},
     settings::Config,
-    state,
+    state, watchdog,
 };
 
 /// Most bytes of a payload key.
@@ -31,8 +31,12 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 /// installed waits for it, instead of being fetched again.
 const LATE_S: u64 = 60 * 60;
 
+/// Extra watchdog time to flush and read back a slot: 1 GiB at 1 MiB/s.
+const READ_BACK_ALLOWANCE: Duration = Duration::from_secs(17 * 60);
+
 impl Updater {
     pub(crate) async fn perform(&mut self, effect: &Effect, state: &State) -> Result<Event, Error> {
+        watchdog::progress();
         match effect {
             Effect::AskServer => self.ask_server().await,
             Effect::Retire => self.retire(),
@@ -247,7 +251,7 @@ impl Updater {
             http: &mut self.http,
         };
         let done = transfer.run(key, checkpoint, &mut keeper).await;
-        if done.as_ref().is_err_and(|error| !error.is_of_the_transfer()) {
+        if done.as_ref().is_err_and(|error| !error.is_resumable()) {
             // What is wrong with it will be so again.
             self.kept.transfer = None;
             self.keep()?;
@@ -259,6 +263,7 @@ impl Updater {
 
     async fn read_back(&mut self) -> Result<Event, Error> {
         let pipeline = self.pipeline.take().expect("it was handed everything");
+        watchdog::progress_after(READ_BACK_ALLOWANCE);
         match pipeline.finish().await {
             Ok(matched) => {
                 self.matched = Some(matched);

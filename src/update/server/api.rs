@@ -4,8 +4,11 @@
 //! kinds releases, channels, groups, instances and failed. All bodies are JSON
 //! but those of packages. What changes something is in `changes`.
 
-use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
+use std::net::SocketAddr;
+
+use http::{Method, Request, Response, StatusCode, request::Parts};
+use hyper::body::{Bytes, Incoming};
+use proa_base::audit::Entry;
 use proa_key::Role;
 use proa_update_model::{
     omaha::bare_id,
@@ -15,6 +18,7 @@ use proa_update_model::{
 use serde_json::{Value, json};
 
 use crate::{
+    callers::Callers,
     error::Refused,
     http::{Body, json as json_answer, json_refusal, read_body},
     packages::{self, Packages},
@@ -24,6 +28,8 @@ use crate::{
 
 /// The largest body: an envelope of 32 KiB as a JSON string, with its packages.
 const BODY_BYTES_MAX: usize = 128 << 10;
+/// The audit log's role for a caller without an identity.
+const ANONYMOUS: &str = "anonymous";
 
 /// The part of omahad that omahactl talks to.
 #[derive(Clone)]
@@ -32,49 +38,91 @@ pub struct Api {
     pub store: Store,
     /// The payloads.
     pub packages: Packages,
+    /// Authentication of requests.
+    pub callers: Callers,
 }
 
 impl Api {
     /// Answers one request.
-    pub async fn answer(self, request: Request<Incoming>, now_unix_s: u64) -> Response<Body> {
-        match self.route(request, now_unix_s).await {
+    pub async fn answer(
+        self,
+        request: Request<Incoming>,
+        peer: SocketAddr,
+        now_unix_s: u64,
+    ) -> Response<Body> {
+        match self.authorize_and_route(request, peer, now_unix_s).await {
             Ok(value) => json_answer(&value),
             Err(refused) => json_refusal(&refused),
         }
     }
 
-    async fn route(&self, request: Request<Incoming>, now_unix_s: u64) -> Result<Value, Refused> {
-        admit(request.extensions().get().copied(), request.method())?;
-        let path = request.uri().path().to_owned();
-        let no_path = || Refused::absent(format!("no such path: {path}"));
-        let rest = path.strip_prefix("/api/v1/").ok_or_else(no_path)?;
+    /// Every refusal of a caller and every change is written to the audit log.
+    async fn authorize_and_route(
+        &self,
+        request: Request<Incoming>,
+        peer: SocketAddr,
+        now_unix_s: u64,
+    ) -> Result<Value, Refused> {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path();
+        let rest = path.strip_prefix("/api/v1/").ok_or_else(|| no_path(path))?;
         let parts: Vec<&str> = rest.trim_end_matches('/').split('/').collect();
-        let method = request.method().clone();
-        let query = request.uri().query().unwrap_or_default().to_owned();
-        if let ["packages", name] = parts.as_slice() {
-            if method != Method::PUT {
-                return Err(Refused::new(StatusCode::METHOD_NOT_ALLOWED, "packages are put here"));
-            }
-            let mut body = request.into_body();
-            let taken = self.take_package(name, &query, &mut body).await;
-            packages::read_to_end(&mut body).await;
-            return taken;
+        let (upload, body) = match parts.as_slice() {
+            ["packages", name] => (Some((*name, body)), Bytes::new()),
+            _ => (None, read_body(body, BODY_BYTES_MAX).await?),
+        };
+        let (operation, is_change) = (operation(&head.method, &parts), head.method != Method::GET);
+        let address = peer.ip().to_string();
+        let entry = Entry { user: &address, role: ANONYMOUS, operation: &operation, object: rest.as_bytes() };
+        let caller = self.callers.identify(&self.store, &head, &body, peer, now_unix_s).await;
+        let caller = caller.inspect_err(|refused| entry.refused(&refused.text))?;
+        let entry = Entry { user: &caller.name, role: caller.role.map_or(ANONYMOUS, Role::as_str), ..entry };
+        if caller.role.is_some_and(|role| !role.may_ask(is_change)) {
+            entry.refused("permission denied");
+            let text = "this is for operators: show a file that `proa-key person --role operator` has made";
+            return Err(Refused::new(StatusCode::FORBIDDEN, text));
         }
-        let app =
-            parts.first().map(|app| bare_id(app)).and_then(|app| machine_key(&app)).ok_or_else(no_path)?;
+        let pending = is_change.then(|| PendingChange(Some(entry)));
+        let result = match upload {
+            Some(_) if head.method != Method::PUT => {
+                Err(Refused::new(StatusCode::METHOD_NOT_ALLOWED, "packages are put here"))
+            }
+            Some((name, mut body)) => {
+                let taken = self.take_package(name, head.uri.query().unwrap_or_default(), &mut body).await;
+                packages::read_to_end(&mut body).await;
+                taken
+            }
+            None => self.route(&head, &parts, &body, now_unix_s).await,
+        };
+        if let Some(pending) = pending {
+            pending.finish(&result);
+        }
+        result
+    }
+
+    async fn route(
+        &self,
+        head: &Parts,
+        parts: &[&str],
+        body: &[u8],
+        now_unix_s: u64,
+    ) -> Result<Value, Refused> {
+        let (method, path) = (&head.method, head.uri.path());
+        let app = parts.first().map(|app| bare_id(app)).and_then(|app| machine_key(&app));
+        let app = app.ok_or_else(|| no_path(path))?;
         let parts: Vec<String> = parts[1..].iter().map(|part| name(part)).collect::<Result<_, _>>()?;
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         if method == Method::GET {
-            return self.show(&app, &parts, &query, now_unix_s).await?.ok_or_else(no_path);
+            let query = head.uri.query().unwrap_or_default();
+            return self.show(&app, &parts, query, now_unix_s).await?.ok_or_else(|| no_path(path));
         }
-        let body = read_body(request.into_body(), BODY_BYTES_MAX).await?;
-        let body: Value = match body.as_ref() {
+        let body: Value = match body {
             [] => Value::Null,
             body => {
                 serde_json::from_slice(body).map_err(|error| Refused::bad(format!("the body: {error}")))?
             }
         };
-        self.change(&app, &method, &parts, body, now_unix_s).await?.ok_or_else(|| {
+        self.change(&app, method, &parts, body, now_unix_s).await?.ok_or_else(|| {
             Refused::new(StatusCode::METHOD_NOT_ALLOWED, format!("{method} is not possible on {path}"))
         })
     }
@@ -89,7 +137,7 @@ impl Api {
             return Err(Refused::bad("give sha256=HEX and size=BYTES of the package"));
         };
         // Machines may be fetching the other one.
-        if self.packages.has_other(name, &sha256) {
+        if self.packages.has_other(name, &sha256).await {
             let text = format!("another package is here as {name}; give this one another name");
             return Err(Refused::conflict(text));
         }
@@ -233,13 +281,47 @@ impl Api {
     }
 }
 
-/// Whether somebody with this role may send a request with this method.
-fn admit(role: Option<Role>, method: &Method) -> Result<(), Refused> {
-    if role.is_some_and(|role| role.may_ask(*method != Method::GET)) {
-        return Ok(());
+/// A change in progress. It is logged even if the client disconnects, which cancels the request but
+/// not a write that was already sent to the store.
+struct PendingChange<'a>(Option<Entry<'a>>);
+
+impl PendingChange<'_> {
+    fn finish(mut self, result: &Result<Value, Refused>) {
+        let Some(entry) = self.0.take() else { return };
+        match result.as_ref().map(|done| done["version"].as_str()) {
+            Ok(Some(version)) => entry.ended(&format!("ok, version {version}")),
+            Ok(None) => entry.changed(),
+            Err(refused) => entry.ended(&refused.text),
+        }
     }
-    let text = "this is for operators: show a file that `proa-key person --role operator` has made";
-    Err(Refused::new(StatusCode::FORBIDDEN, text))
+}
+
+impl Drop for PendingChange<'_> {
+    fn drop(&mut self) {
+        if let Some(entry) = self.0 {
+            entry.ended("unknown: the client disconnected");
+        }
+    }
+}
+
+/// A request's name in the audit log, such as `set channel` or `pause group`.
+fn operation(method: &Method, parts: &[&str]) -> String {
+    let verb = match *method {
+        Method::GET => "show",
+        Method::DELETE => "remove",
+        Method::POST => "add",
+        _ => "set",
+    };
+    match parts {
+        ["packages", ..] => "upload package".to_owned(),
+        [_, "groups", _, action] => format!("{action} group"),
+        [_, kind, ..] => format!("{verb} {}", kind.trim_end_matches('s')),
+        _ => verb.to_owned(),
+    }
+}
+
+fn no_path(path: &str) -> Refused {
+    Refused::absent(format!("no such path: {path}"))
 }
 
 /// A record as the API shows it.

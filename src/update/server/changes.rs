@@ -107,15 +107,15 @@ impl Api {
         if !self.store.commit(change).await? {
             return Err(busy());
         }
-        let mut unused: Vec<String> = release.packages.into_iter().map(|package| package.name).collect();
+        let mut unused = release.packages;
         let keep = |record: &Record| {
             let other: Stored = record.parse()?;
-            unused.retain(|name| other.packages.iter().all(|package| package.name != *name));
+            unused.retain(|own| other.packages.iter().all(|package| package.name != own.name));
             Ok(())
         };
         // Releases of all applications: they share the folder.
         self.store.each("releases/", keep).await?;
-        unused.iter().for_each(|name| self.packages.remove(name));
+        unused.iter().for_each(|package| self.packages.remove(&package.name, &package.sha256));
         Ok(json!({"version": version}))
     }
 

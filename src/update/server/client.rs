@@ -1,15 +1,23 @@
 //! One request to the API: what omahactl sends.
 
-use std::{fmt, io, path::Path, str::FromStr, sync::Arc, time::Duration};
+use std::{
+    fmt, io,
+    path::Path,
+    str::FromStr,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use futures_util::stream;
-use http::{Method, Request, header};
+use http::{Method, Request, header, request::Builder};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::{
     body::{Bytes, Frame},
     client::conn::http1,
 };
+use proa_base::random::random;
 use proa_etcd_client::api::url::Url;
+use proa_net::tls::{Pass, request_signature};
 use proa_net::{
     tls::{ClientTls, TlsError, TlsFiles},
     web::{Line, Proxies, Target},
@@ -17,7 +25,10 @@ use proa_net::{
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 
-use crate::http::Body;
+use crate::{
+    callers::{NONCE_HEADER, message},
+    http::Body,
+};
 
 /// The largest answer that is read: 10 000 machines of 600 bytes.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
@@ -33,6 +44,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub struct Endpoint {
     url: Url,
     tls: Arc<TlsFiles>,
+    signer: Option<Arc<Pass>>,
 }
 
 impl Endpoint {
@@ -40,6 +52,23 @@ impl Endpoint {
     #[must_use]
     pub fn opened_by(self, tls: TlsFiles) -> Self {
         Self { tls: Arc::new(tls), ..self }
+    }
+
+    /// The same, with each request signed by this identity, for an omahad on a user's computer.
+    #[must_use]
+    pub fn signed_by(self, signer: Option<Pass>) -> Self {
+        Self { signer: signer.map(Arc::new), ..self }
+    }
+
+    /// The head of a request, signed together with `body`.
+    fn request(&self, method: Method, path: &str, body: &[u8]) -> Result<Builder, Error> {
+        let request = Request::builder().uri(path).header(header::HOST, self.url.address.authority());
+        let Some(signer) = &self.signer else { return Ok(request.method(method)) };
+        let random = random().map_err(|source| Error::File { path: "random numbers".to_owned(), source })?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let nonce = format!("{}.{:x}", now.as_secs(), u128::from_be_bytes(random));
+        let signature = request_signature::sign(signer, &message(&method, path, &nonce, body))?;
+        Ok(request.method(method).header(NONCE_HEADER, nonce).header(request_signature::HEADER, signature))
     }
 
     async fn connect(&self) -> Result<Line, Error> {
@@ -56,7 +85,11 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self, Error> {
         let target = Target::parse(text).ok().filter(Target::is_bare);
         let url = target.map(|target| target.url).filter(|url| url.address.tcp().is_some());
-        Ok(Self { url: url.ok_or_else(|| Error::BadEndpoint(text.to_owned()))?, tls: Arc::default() })
+        Ok(Self {
+            url: url.ok_or_else(|| Error::BadEndpoint(text.to_owned()))?,
+            tls: Arc::default(),
+            signer: None,
+        })
     }
 }
 
@@ -131,9 +164,9 @@ pub async fn call(
     body: Option<&Value>,
 ) -> Result<Value, Error> {
     let body = body.map(Value::to_string).unwrap_or_default();
-    let length = body.len() as u64;
+    let (request, length) = (endpoint.request(method, path, body.as_bytes())?, body.len() as u64);
     let body = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync();
-    exchange(endpoint, method, path, body, length, TIMEOUT).await
+    exchange(endpoint, request, body, length, TIMEOUT).await
 }
 
 /// Sends a file as the body of a `PUT`.
@@ -156,21 +189,17 @@ pub async fn upload(endpoint: &Endpoint, path: &str, file: &Path) -> Result<Valu
         }
     };
     let body = StreamBody::new(stream::unfold(opened, next)).boxed_unsync();
-    exchange(endpoint, Method::PUT, path, body, length, UPLOAD_TIMEOUT).await
+    exchange(endpoint, endpoint.request(Method::PUT, path, &[])?, body, length, UPLOAD_TIMEOUT).await
 }
 
 async fn exchange(
     endpoint: &Endpoint,
-    method: Method,
-    path: &str,
+    request: Builder,
     body: Body,
     length: u64,
     timeout: Duration,
 ) -> Result<Value, Error> {
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(header::HOST, endpoint.url.address.authority())
+    let request = request
         .header(header::CONTENT_LENGTH, length)
         .body(body)
         .expect("the caller checked the names in the path");

@@ -1,8 +1,9 @@
 //! omahad's settings.
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
-use proa_base::settings::{BadSetting, Program, Settings, checks, setting};
+use ipnet::IpNet;
+use proa_base::settings::{BadSetting, Program, Settings, checks, list, setting};
 use proa_net::tls::{Pass, TlsError, TlsFiles};
 
 /// All that omahad can be told.
@@ -15,7 +16,7 @@ pub const PROGRAM: Program = Program {
         setting(
             "api-listen",
             "127.0.0.1:8001",
-            "where omahactl asks, HOST:PORT; it asks for no password",
+            "HOST:PORT of the API for omahactl; unauthenticated if the store is",
             address,
         ),
         setting(
@@ -37,6 +38,18 @@ pub const PROGRAM: Program = Program {
         setting("etcd-certfile", "", "our certificate for the store, with its chain", checks::any),
         setting("etcd-keyfile", "", "the key of etcd-certfile", checks::any),
         setting("prefix", "/proa/omaha/", "where the records live in the store", prefix),
+        setting(
+            "fleet-prefix",
+            "/proa/fleet/",
+            "fleetd's etcd-key-prefix, to recognize machines that do not sign",
+            prefix,
+        ),
+        setting(
+            "trusted-networks",
+            "",
+            "comma-separated addresses or CIDR ranges whose unauthenticated clients take part in rollouts",
+            |value| networks(value).map(drop),
+        ),
         setting("request-timeout", "5s", "how long one request to the store may take", checks::duration),
         setting("log-level", "info", "debug, info, warn or error", level),
     ],
@@ -55,6 +68,14 @@ fn address(value: &str) -> Result<(), String> {
 fn url(value: &str) -> Result<(), String> {
     let is_url = value.starts_with("http://") || value.starts_with("https://");
     when(value.is_empty() || is_url, "give http://HOST:PORT")
+}
+
+fn networks(value: &str) -> Result<Vec<IpNet>, String> {
+    let parse = |item: &String| {
+        let network = item.parse().or_else(|_| item.parse::<IpAddr>().map(IpNet::from));
+        network.map_err(|_| format!("expected an address or a range such as 10.0.0.0/24, not {item:?}"))
+    };
+    list(value).iter().map(parse).collect()
 }
 
 fn some(value: &str) -> Result<(), String> {
@@ -88,6 +109,10 @@ pub struct Config {
     pub tls: Option<TlsFiles>,
     /// Prefix of every key.
     pub prefix: String,
+    /// Prefix of fleet's registry.
+    pub fleet_prefix: String,
+    /// Clients that take part in rollouts without authentication.
+    pub trusted_networks: Vec<IpNet>,
     /// How long one request to the store may take.
     pub request_timeout: Duration,
     /// What is logged.
@@ -125,6 +150,9 @@ impl Config {
             endpoints: settings.list("endpoints"),
             tls: tls(&settings)?,
             prefix: settings.get("prefix").to_owned(),
+            fleet_prefix: settings.get("fleet-prefix").to_owned(),
+            trusted_networks: networks(settings.get("trusted-networks"))
+                .expect("the setting's check parsed it"),
             request_timeout: settings.duration("request-timeout"),
             log_level: settings.get("log-level").to_owned(),
         })

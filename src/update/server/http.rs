@@ -69,6 +69,7 @@ where
             let role = guest.as_ref().map_or(Role::Machine, |guest| guest.role);
             let service = service_fn(|mut request: Request<Incoming>| {
                 request.extensions_mut().insert(role);
+                guest.clone().map(|guest| request.extensions_mut().insert(guest));
                 let response = answer(request, peer);
                 async move { Ok::<_, Infallible>(response.await) }
             });

@@ -10,11 +10,13 @@
 //! it decided from records that nobody has changed meanwhile.
 
 mod api;
+mod callers;
 mod changes;
 pub mod client;
 pub mod config;
 mod error;
 mod http;
+mod members;
 mod omaha;
 mod packages;
 mod range;
@@ -23,6 +25,7 @@ mod release;
 mod serve;
 mod store;
 mod tls;
+mod watchdog;
 
 pub use packages::{Digests, digests_of_file};
 pub use release::{NewPackage, NewRelease};

@@ -10,13 +10,17 @@ use std::{
 use http::{HeaderMap, StatusCode};
 use proa_update_model::{
     omaha::{AppRequest, AppResponse, CheckAnswer, OK, Request, Response, bare_id},
-    rollout::{self, Group, Instance, Outcome, Records, Rollout, Target, Visit},
+    rollout::{
+        self, Group, Instance, Outcome, Records, Refusal, Rollout, Target, Visit,
+        membership::{Challenge, is_recognized},
+    },
     version::is_same,
 };
 
 use crate::{
     config::Config,
     error::Refused,
+    members::{Members, Sender, warn_of_outsider},
     packages::Packages,
     reached,
     release::Stored,
@@ -43,6 +47,8 @@ pub struct Omaha {
     pub packages: Packages,
     /// The settings.
     pub config: Arc<Config>,
+    /// Authentication of requests.
+    members: Members,
 }
 
 /// Records with the revisions that they were read at.
@@ -52,8 +58,12 @@ struct Read {
     rollout_key: String,
     left_key: String,
     release: Option<Stored>,
-    /// Who makes room for a new machine.
-    forgotten: Option<Record>,
+    /// The last change of the machine's record; 0 without one.
+    instance_revision: i64,
+    /// The store's revision.
+    as_of: i64,
+    /// Whether another machine's record must make room for this one's.
+    is_full: bool,
     guards: Vec<(String, i64)>,
 }
 
@@ -62,6 +72,8 @@ struct Read {
 enum NoApp {
     Status(&'static str),
     Refused(Refused),
+    /// The request must be signed with this challenge and sent again.
+    Challenge(Challenge),
 }
 
 impl<E: Into<Refused>> From<E> for NoApp {
@@ -71,6 +83,16 @@ impl<E: Into<Refused>> From<E> for NoApp {
 }
 
 impl Omaha {
+    /// # Errors
+    /// The store's TLS files cannot be used.
+    pub fn new(
+        store: Store,
+        packages: Packages,
+        config: Arc<Config>,
+    ) -> Result<Self, proa_net::tls::TlsError> {
+        Ok(Self { store, packages, members: Members::new(Arc::clone(&config))?, config })
+    }
+
     /// The document that answers a document.
     ///
     /// # Errors
@@ -87,11 +109,31 @@ impl Omaha {
             return Err(Refused::bad(format!("a request may have at most {APPS_MAX} applications")));
         }
         let base = self.base_url(headers)?;
-        let address = peer.ip().to_string();
+        let address = peer.ip().to_canonical().to_string();
+        let sender = self.members.sender(headers, document, peer.ip());
         let mut apps = Vec::new();
         for app in &request.apps {
             let visit = Visit { app, address: &address, now_unix_s };
-            apps.push(self.answer_app(&visit, &base).await?);
+            let mut response = AppResponse {
+                app_id: app.app_id.clone(),
+                status: OK.into(),
+                ping: app.ping.is_some(),
+                events: app.events.len(),
+                update_check: None,
+            };
+            match self.decide(&visit, &sender).await {
+                Ok((offer, read)) => {
+                    response.update_check = offer.map(|offer| self.check_answer(offer, &read, app, &base));
+                }
+                Err(NoApp::Refused(refused)) => return Err(refused),
+                Err(NoApp::Challenge(challenge)) => return Ok(challenge.render()),
+                Err(NoApp::Status(status)) => {
+                    response.status = status.into();
+                    response.update_check =
+                        app.update_check.as_ref().map(|_| CheckAnswer::Error(ERROR_INTERNAL.into()));
+                }
+            }
+            apps.push(response);
         }
         let day_elapsed_s = (now_unix_s % 86_400) as u32;
         Ok(Response { server: "omahad".into(), day_elapsed_s, apps }.render())
@@ -106,32 +148,9 @@ impl Omaha {
         Ok(format!("{url}/packages/"))
     }
 
-    async fn answer_app(&self, visit: &Visit<'_>, base: &str) -> Result<AppResponse, Refused> {
-        let app = visit.app;
-        let mut response = AppResponse {
-            app_id: app.app_id.clone(),
-            status: OK.into(),
-            ping: app.ping.is_some(),
-            events: app.events.len(),
-            update_check: None,
-        };
-        match self.decide(visit).await {
-            Ok((outcome, read)) => {
-                response.update_check = outcome.offer.map(|offer| self.check_answer(offer, &read, app, base));
-            }
-            Err(NoApp::Refused(refused)) => return Err(refused),
-            Err(NoApp::Status(status)) => {
-                response.status = status.into();
-                response.update_check =
-                    app.update_check.as_ref().map(|_| CheckAnswer::Error(ERROR_INTERNAL.into()));
-            }
-        }
-        Ok(response)
-    }
-
     fn check_answer(
         &self,
-        offer: Result<(), rollout::Refusal>,
+        offer: Result<(), Refusal>,
         read: &Read,
         app: &AppRequest,
         base: &str,
@@ -170,23 +189,58 @@ impl Omaha {
     }
 
     /// Decides and writes, until nobody has written in between.
-    async fn decide(&self, visit: &Visit<'_>) -> Result<(Outcome, Read), NoApp> {
+    async fn decide(
+        &self,
+        visit: &Visit<'_>,
+        sender: &Sender,
+    ) -> Result<(Option<Result<(), Refusal>>, Read), NoApp> {
         let machine = rollout::machine_key(&visit.app.machine_id)
             .ok_or(NoApp::Status("error-instanceRegistrationFailed"))?;
+        let app = bare_id(&visit.app.app_id);
+        let registration = match sender {
+            Sender::Signed(_) | Sender::Unsigned(_) => {
+                self.members.registration(&self.store, &machine).await?
+            }
+            Sender::Trusted | Sender::WantsChallenge => None,
+        };
         for _ in 0..ATTEMPTS {
             let read = self.read(visit, &machine).await?;
-            let outcome = rollout::visit(&read.records, visit, &machine);
-            if self.store.commit(change(&read, &outcome, &bare_id(&visit.app.app_id))).await? {
+            let now = Challenge { revision: read.as_of, unix_s: visit.now_unix_s };
+            match sender {
+                Sender::Trusted => {}
+                Sender::Signed(challenge) if challenge.is_fresh(read.instance_revision, now) => {}
+                Sender::Signed(_) | Sender::WantsChallenge => return Err(NoApp::Challenge(now)),
+                Sender::Unsigned(sources)
+                    if is_recognized(sources, registration.as_ref(), read.records.instance.as_ref()) => {}
+                Sender::Unsigned(_) => {
+                    warn_of_outsider(&machine, visit.address, visit.now_unix_s);
+                    let offer =
+                        rollout::offer_to_outsider(&read.records, visit.app, &machine, visit.now_unix_s);
+                    return Ok((offer, read));
+                }
+            }
+            let mut outcome = rollout::visit(&read.records, visit, &machine);
+            outcome.instance.is_known_by_address = matches!(sender, Sender::Unsigned(_));
+            if let (Sender::Signed(_), Some(registration)) = (sender, &registration) {
+                outcome.instance.signed_in_boot.clone_from(&registration.boot);
+            }
+            let mut change = change(&read, &outcome, &app);
+            if read.is_full {
+                let forgotten = self.make_room(&app).await?;
+                change.guard(&forgotten.key, forgotten.revision);
+                change.delete(&forgotten.key);
+            }
+            if self.store.commit(change).await? {
                 for failed in &outcome.failed {
                     tracing::warn!(
                         "version {} failed on {} of group {}: {}; it is offered to nobody any more",
                         failed.version,
                         failed.machine,
                         failed.group,
-                        failed.reason
+                        proa_base::text::printable(&failed.reason)
                     );
                 }
-                return Ok((outcome, read));
+                return Ok((outcome.offer, read));
             }
         }
         let text = "too many machines are asking at once; ask again";
@@ -221,15 +275,14 @@ impl Omaha {
         let group_name = rollout::find_group(&by_name, &app.track).map(str::to_owned);
         let group_name = group_name.ok_or(NoApp::Status("error-unknownApplicationOrGroup"))?;
         let is_full = instance.records.is_empty() && instances.count >= INSTANCES_MAX;
-        let forgotten = if is_full { Some(self.make_room(&id).await?) } else { None };
+        let (instance_revision, as_of) = (instance.revision(), instance.as_of);
         let group = by_name.remove(&group_name).unwrap_or_default();
         let group_key = format!("groups/{id}/{group_name}");
         let group_record = groups.records.iter().find(|record| record.key == group_key);
         let mut guards = vec![
             (group_key.clone(), group_record.map_or(0, |record| record.revision)),
-            (instance_key.clone(), instance.revision()),
+            (instance_key.clone(), instance_revision),
         ];
-        guards.extend(forgotten.iter().map(|old| (old.key.clone(), old.revision)));
 
         let channel_key = format!("channels/{id}/{}", group.channel);
         let channel = channels.records.iter().find(|record| record.key == channel_key);
@@ -282,7 +335,17 @@ impl Omaha {
             failed: known,
             releases: releases.records.iter().map(|record| record.name().to_owned()).collect(),
         };
-        Ok(Read { records, instance_key, rollout_key, left_key, release, forgotten, guards })
+        Ok(Read {
+            records,
+            instance_key,
+            rollout_key,
+            left_key,
+            release,
+            instance_revision,
+            as_of,
+            is_full,
+            guards,
+        })
     }
 
     /// The record that a new machine's takes the place of.
@@ -312,9 +375,6 @@ fn change(read: &Read, outcome: &Outcome, app: &str) -> Change {
     let mut change = Change::default();
     for (key, revision) in &read.guards {
         change.guard(key.clone(), *revision);
-    }
-    if let Some(old) = &read.forgotten {
-        change.delete(&old.key);
     }
     change.put(read.instance_key.clone(), &outcome.instance);
     if outcome.rollout != read.records.rollout {

@@ -99,21 +99,22 @@ impl Packages {
         fs::create_dir_all(folder)?;
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
-            // Left behind by a process that was killed: a part of a payload, or
-            // of a hash. No name of a payload begins with a dot.
-            if name.starts_with('.') && (name.ends_with(".part") || name.ends_with(".new")) {
+            if entry.file_type()?.is_file() && is_interrupted_upload(&entry.file_name().to_string_lossy()) {
                 fs::remove_file(entry.path())?;
             }
         }
         Ok(Self { folder: folder.to_owned() })
     }
 
-    /// Whether another payload is here by this name, one with another hash.
-    pub fn has_other(&self, name: &str, sha256: &str) -> bool {
-        let is_here = self.path(name).is_some_and(|path| path.exists());
-        is_here && self.sha256(name).is_some_and(|known| known != sha256)
+    /// Whether a file with other content has this name. One without a recorded hash is read: a user
+    /// may have put it there.
+    pub async fn has_other(&self, name: &str, sha256: &str) -> bool {
+        let Some(path) = self.path(name).filter(|path| path.exists()) else { return false };
+        if let Some(known) = self.sha256(name) {
+            return known != sha256;
+        }
+        let digests = tokio::task::spawn_blocking(move || digests_of_file(&path)).await;
+        !matches!(digests, Ok(Ok(digests)) if digests.sha256 == sha256)
     }
 
     /// Whether a payload is here, by name and size.
@@ -130,9 +131,10 @@ impl Packages {
         Some(text.trim()).filter(is_hash).map(str::to_owned)
     }
 
-    /// Removes a payload, if it is here.
-    pub fn remove(&self, name: &str) {
-        let Some(path) = self.path(name) else { return };
+    /// Removes a payload that was uploaded with this hash, and no other file of that name.
+    pub fn remove(&self, name: &str, sha256: &str) {
+        let is_uploaded = self.sha256(name).is_some_and(|known| known == sha256);
+        let Some(path) = self.path(name).filter(|_| is_uploaded) else { return };
         for path in [path, self.hash_path(name)] {
             match fs::remove_file(&path) {
                 Ok(()) => {}
@@ -253,6 +255,13 @@ impl Packages {
     }
 }
 
+/// Whether a file is named `.PID-NUMBER.part`, as an upload in progress is. The directory may also
+/// hold a user's own files.
+fn is_interrupted_upload(name: &str) -> bool {
+    let numbers = name.strip_prefix('.').and_then(|name| name.strip_suffix(".part")?.split_once('-'));
+    numbers.is_some_and(|(pid, number)| pid.parse::<u32>().is_ok() && number.parse::<u64>().is_ok())
+}
+
 /// Reads what is left of an upload that is not needed, or is refused: an answer
 /// before its end would be lost with the connection.
 pub async fn read_to_end(body: &mut Incoming) {
@@ -335,31 +344,32 @@ fn with_headers(
 mod tests {
     use super::*;
 
-    #[test]
-    fn what_a_power_cut_left_of_a_hash_refuses_no_upload() {
+    #[tokio::test]
+    async fn what_a_power_cut_left_of_a_hash_refuses_no_upload() {
         let folder = tempfile::tempdir().unwrap();
         let packages = Packages::open(folder.path()).unwrap();
         fs::write(folder.path().join("p"), "payload").unwrap();
-        let (hash, other) = ("ab".repeat(32), "cd".repeat(32));
+        let (hash, other) = (digests_of_file(&folder.path().join("p")).unwrap().sha256, "cd".repeat(32));
         let rows = [("", None), ("\0\0", None), (&hash[..63], None), (hash.as_str(), Some(&hash))];
         for (text, want) in rows {
             fs::write(folder.path().join(".p.sha256"), text).unwrap();
             assert_eq!(packages.sha256("p").as_ref(), want, "{text:?}");
-            assert_eq!(packages.has_other("p", &other), want.is_some(), "{text:?}");
+            assert!(packages.has_other("p", &other).await, "{text:?}");
+            assert!(!packages.has_other("p", &hash).await, "{text:?}");
         }
     }
 
     #[test]
-    fn a_start_removes_parts_and_no_payloads() {
+    fn cleanup_removes_only_what_was_uploaded() {
         let folder = tempfile::tempdir().unwrap();
-        for name in [".1-0.part", ".p.new", ".p.sha256", "p", "p.part", "p.new"] {
+        for name in [".1-0.part", ".my-notes.part", ".p.new", ".p.sha256", "p", "p.part", "p.new"] {
             fs::write(folder.path().join(name), "x").unwrap();
         }
-        Packages::open(folder.path()).unwrap();
+        Packages::open(folder.path()).unwrap().remove("p", &"ab".repeat(32));
         let names = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name());
         let mut names: Vec<_> = names.map(|name| name.into_string().unwrap()).collect();
         names.sort();
-        assert_eq!(names, [".p.sha256", "p", "p.new", "p.part"]);
+        assert_eq!(names, [".my-notes.part", ".p.new", ".p.sha256", "p", "p.new", "p.part"]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tokio::{
 
 use crate::{
     api::Api,
+    callers::Callers,
     config::Config,
     error::Refused,
     http::{self as wire, Body, answer, text_refusal},
@@ -94,14 +95,18 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         how(&api_tls),
         config.api_listen
     );
-    let omaha = Omaha { store: store.clone(), packages: packages.clone(), config: Arc::new(config) };
-    let api = Api { store, packages };
+    let callers = Callers::new(&config, private.local_addr()?, now_unix_s())?;
+    let omaha = Omaha::new(store.clone(), packages.clone(), Arc::new(config))?;
+    let api = Api { store, packages, callers };
 
     let mut tasks = JoinSet::new();
     tasks.spawn(wire::serve(public, tls, move |request, peer| machine(omaha.clone(), request, peer)));
-    tasks.spawn(wire::serve(private, api_tls, move |request, _| api.clone().answer(request, now_unix_s())));
+    tasks.spawn(wire::serve(private, api_tls, move |request, peer| {
+        api.clone().answer(request, peer, now_unix_s())
+    }));
     // Whoever started this may not listen; that changes nothing.
     let _ = proa_base::notify::notify("READY=1");
+    crate::watchdog::start();
     tokio::select! {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),

@@ -168,6 +168,15 @@ impl Store {
         Ok(found.into_iter().next().unwrap_or_default())
     }
 
+    /// Reads a key of another component, outside this store's prefix.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn get_foreign(&self, key: String) -> Result<Option<Bytes>, Error> {
+        let answer = self.client.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await?;
+        Ok(answer.kvs.into_iter().next().map(|found| found.value))
+    }
+
     /// Hands all records under a prefix to `take`, page after page, so that
     /// never all are in memory.
     ///

@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use proa_base::notify::notify;
 use proa_net::tls::{Door, Pass};
 use proa_update_model::reboot::gate::Why;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::sleep,
-};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     Error, Store,
@@ -16,6 +13,7 @@ use super::{
     fleetlock,
     round::{Asked, Outcome, Rounds, is_under_way},
 };
+use crate::watchdog;
 
 /// Between two steps on the way to a reboot.
 const STEP_PAUSE: Duration = Duration::from_millis(500);
@@ -47,6 +45,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
     }
     // Whoever started this may not listen; that changes nothing.
     let _ = notify("READY=1");
+    watchdog::start();
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
@@ -60,7 +59,9 @@ async fn watch(config: &Config) -> Result<(), Error> {
     if config.endpoints.urls.is_empty() && config.permit.strategy == Strategy::Off {
         tracing::info!("{for_people}");
         let _ = notify(&format!("STATUS={for_people}"));
-        return std::future::pending().await;
+        loop {
+            watchdog::sleep(config.interval).await;
+        }
     }
     let mut endpoints = config.endpoints.clone();
     if endpoints.urls.is_empty() {
@@ -72,6 +73,7 @@ async fn watch(config: &Config) -> Result<(), Error> {
     let ready = rounds.ready();
     let mut told = String::new();
     loop {
+        watchdog::progress();
         let done = match config.permit.strategy {
             Strategy::Reboot => {
                 // What a reboot by hand has left is given back, where there is a store for it.
@@ -101,7 +103,7 @@ async fn watch(config: &Config) -> Result<(), Error> {
             }
         }
         tokio::select! {
-            () = sleep(pause) => {}
+            () = watchdog::sleep(pause) => {}
             () = ready.notified() => {}
         }
     }

@@ -13,7 +13,11 @@
 //! 2. Send the answer only after the outcome is written.
 //! 3. Take the time from a clock that the servers share within a minute.
 
+mod blame;
 mod group;
+pub mod membership;
+#[cfg(test)]
+mod offers_test;
 mod office_hours;
 mod record;
 mod refusal;
@@ -22,6 +26,8 @@ mod simulation_test;
 mod visit;
 #[cfg(test)]
 mod visit_test;
+#[cfg(test)]
+mod world_test;
 
 pub use group::{BadPolicy, Group, Rate, find_group};
 pub use office_hours::{BadOfficeHours, OfficeHours};
@@ -30,8 +36,8 @@ pub use record::{
 };
 pub use refusal::Refusal;
 pub use visit::{
-    IN_PROGRESS_MAX, Outcome, Records, SETTLED_S, Target, Visit, choose_forgotten, machine_key, percentile,
-    visit,
+    IN_PROGRESS_MAX, Outcome, Records, SETTLED_S, Target, Visit, choose_forgotten, machine_key,
+    offer_to_outsider, percentile, visit,
 };
 
 /// Seconds since 1970.

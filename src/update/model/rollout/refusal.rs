@@ -54,6 +54,9 @@ pub enum Refusal {
     /// Another machine has to run it first.
     #[error("{0} goes first; omahactl instance forget {0} if it is gone for good")]
     FirstMachine(String),
+    /// The same, without naming the machine.
+    #[error("a machine of the cluster goes first")]
+    Unproven,
     /// Enough machines are updating.
     #[error("{0} machines are updating")]
     Concurrent(usize),
@@ -63,6 +66,17 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// The refusal as an unauthenticated client may read it.
+    pub(super) fn without_machine_ids(self) -> Self {
+        match self {
+            Self::FirstMachine(_) => Self::Unproven,
+            Self::Failed { version, reason, .. } => {
+                Self::Failed { version, machine: "a machine".to_owned(), reason }
+            }
+            other => other,
+        }
+    }
+
     /// Whether a machine that has the release already is not to boot it, either. What the
     /// server has no more was taken back.
     pub fn is_of_release(&self) -> bool {

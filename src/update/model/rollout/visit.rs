@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     UnixSeconds,
+    blame::{Against, against_release},
     group::{self, Group},
     record::{Failed, Grant, Halt, Happening, Instance, Rollout, Status, detail, field},
     refusal::Refusal,
@@ -151,6 +152,23 @@ pub fn visit(records: &Records, visit: &Visit<'_>, machine: &str) -> Outcome {
     Outcome { rollout: turn.rollout, left, instance: turn.instance, failed: turn.failed, offer }
 }
 
+/// The answer to a client that is not one of the cluster's machines.
+///
+/// The group's policy and its current rollout apply, but nothing is recorded: the client holds no
+/// grant, and its events are ignored. `records.instance` is not consulted, since anybody can claim
+/// a machine's id.
+pub fn offer_to_outsider(
+    records: &Records,
+    app: &AppRequest,
+    machine: &str,
+    now: UnixSeconds,
+) -> Option<Result<(), Refusal>> {
+    let instance = Instance { machine: machine.to_owned(), ..Instance::default() };
+    let mut turn = Turn { records, now, rollout: records.rollout.clone(), instance, failed: Vec::new() };
+    let answer = turn.answer(&app.version, app.update_check.as_ref()?);
+    Some(answer.map_err(Refusal::without_machine_ids))
+}
+
 /// The records while one request changes them.
 struct Turn<'a> {
     records: &'a Records,
@@ -176,19 +194,31 @@ impl Turn<'_> {
         };
         let unix_s = self.now;
         let detail = detail(&about_error);
+        let was_granted = self.was_granted(&about);
+        let was_offered = was_granted || is_same(&self.instance.offered, &about);
         self.instance.remember(Happening { unix_s, what, version: field(&about), detail });
         match status {
             // The first boot of a machine that was installed with its version.
             Some(Status::Complete) if self.was_never_updated(event, running) => return,
-            Some(Status::Complete) => self.complete(running),
-            Some(Status::Failed) => self.fail(event, &about),
+            Some(Status::Complete) if was_granted => self.complete(running),
+            Some(Status::Failed) if was_offered => self.fail(event, &about),
             // Perhaps for a person who restarts it some day: others have their turn.
-            Some(Status::OnHold) => {
+            Some(Status::OnHold | Status::Failed) => {
                 self.rollout.in_progress.remove(&self.instance.machine);
             }
             Some(_) | None => {}
         }
         self.instance.status = status.unwrap_or(self.instance.status);
+    }
+
+    /// Whether this machine had its turn for a version, now or earlier.
+    fn was_granted(&self, version: &str) -> bool {
+        let (grant, granted) =
+            (self.rollout.in_progress.get(&self.instance.machine), Status::Granted.to_string());
+        let earlier = self.instance.history.iter().filter(|entry| entry.what == granted);
+        let mut versions =
+            grant.map(|grant| &grant.version).into_iter().chain(earlier.map(|entry| &entry.version));
+        versions.any(|granted| is_same(granted, version))
     }
 
     /// Early clients of CoreOS tell the restart after an update as a success, also when it
@@ -315,8 +345,8 @@ impl Turn<'_> {
             Ok(is_new) => {
                 let target = self.records.target.as_ref().expect("only a target is offered");
                 self.instance.refusal = String::new();
+                self.instance.offered = target.version.clone();
                 if *is_new {
-                    self.instance.offered = target.version.clone();
                     self.instance.status = Status::Granted;
                     let (unix_s, version) = (self.now, target.version.clone());
                     let what = Status::Granted.to_string();
@@ -462,39 +492,5 @@ impl Turn<'_> {
             self.rollout.began_unix_s.clear();
         }
         Ok(())
-    }
-}
-
-/// What an error says against the release.
-enum Against {
-    /// It is about the network, the disk, the keys or the policy of one machine.
-    Nothing,
-    /// What arrived or was written is not what was published. A bad line, memory or disk does
-    /// that as well, so one machine's word is not enough.
-    Doubt,
-    /// It did not run well.
-    Proof,
-}
-
-fn against_release(error: ErrorCode) -> Against {
-    use ErrorCode as E;
-    match error {
-        E::Request
-        | E::DownloadTransfer
-        | E::InstallDeviceOpen
-        | E::KernelDeviceOpen
-        | E::Write
-        | E::StateInitialisation
-        | E::EmptyResponse
-        | E::XmlParse
-        // Of keys that this machine's image has or has not: nothing was written.
-        | E::MetadataSignature
-        | E::IgnoredPolicy
-        | E::DeferredPolicy
-        | E::Http
-        | E::DeferredBackOff
-        | E::HttpStatus(_) => Against::Nothing,
-        E::Success | E::Generic | E::PostInstall | E::Rollback | E::Other(_) => Against::Proof,
-        _ => Against::Doubt,
     }
 }

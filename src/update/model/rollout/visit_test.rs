@@ -2,73 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::*;
-use crate::omaha::{AppRequest, Event, EventResult, EventType, UpdateCheck};
-
-/// A Monday, noon.
-const NOON: u64 = 1_795_435_200;
-
-/// A group whose channel names 2.0.
-fn records(settings: &str) -> Records {
-    let mut group = Group::following("stable");
-    for pair in settings.split(';').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap();
-        group.set(name, value).unwrap();
-    }
-    Records {
-        group_name: "g".into(),
-        group,
-        target: Some(Target { version: "2.0".into(), ..Target::default() }),
-        releases: BTreeSet::from(["1.0".to_owned(), "2.0".to_owned(), "3.0".to_owned()]),
-        ..Records::default()
-    }
-}
-
-fn asking(version: &str) -> AppRequest {
-    asking_for(version, "")
-}
-
-fn asking_for(version: &str, prefix: &str) -> AppRequest {
-    let check = UpdateCheck { target_version_prefix: prefix.into(), is_staged: false };
-    AppRequest { version: version.into(), update_check: Some(check), ..AppRequest::default() }
-}
-
-/// `3/0 44 x` is an event with a code and a failed version.
-fn telling(version: &str, words: &str) -> AppRequest {
-    let words: Vec<&str> = words.split(' ').collect();
-    let (kind, result) = words[0].split_once('/').unwrap();
-    let event = Event {
-        kind: EventType(kind.parse().unwrap()),
-        result: EventResult(result.parse().unwrap()),
-        error_code: words.get(1).map(|code| code.parse().unwrap()),
-        failed_version: words.get(2).copied().unwrap_or_default().into(),
-        previous_version: "1.0".into(),
-        ..Event::default()
-    };
-    AppRequest { version: version.into(), events: vec![event], ..AppRequest::default() }
-}
-
-fn go(records: &mut Records, machine: &str, app: &AppRequest, now_unix_s: u64) -> Outcome {
-    let outcome = visit(records, &Visit { app, address: "10.0.0.1", now_unix_s }, machine);
-    records.rollout = outcome.rollout.clone();
-    records.instance = None;
-    let failed = outcome.failed.iter().map(|failed| (failed.version.clone(), failed.clone()));
-    records.failed.extend(failed);
-    outcome
-}
-
-/// What a machine of version 1.0 is told at noon.
-fn ask(records: &mut Records, machine: &str) -> String {
-    tell(go(records, machine, &asking("1.0"), NOON))
-}
-
-fn tell(outcome: Outcome) -> String {
-    outcome.offer.unwrap().map_or_else(|refusal| refusal.to_string(), |()| "offered".into())
-}
-
-fn goes_first(machine: &str) -> String {
-    format!("{machine} goes first; omahactl instance forget {machine} if it is gone for good")
-}
+use super::{world_test::*, *};
+use crate::omaha::{AppRequest, UpdateCheck};
 
 #[test]
 fn policies_say_no() {
@@ -119,7 +54,7 @@ fn versions_say_no() {
 }
 
 /// What a machine of 3.0 is told that wants this version, which there is.
-fn ask_back(records: &mut Records, machine: &str, version: &str) -> String {
+fn ask_back(records: &mut World, machine: &str, version: &str) -> String {
     let channel = records.target.replace(Target { version: version.into(), ..Target::default() });
     let told = tell(go(records, machine, &asking_for("3.0", version), NOON));
     records.target = channel;
@@ -277,6 +212,8 @@ fn what_arrives_wrong_speaks_against_a_release_when_a_second_machine_says_so() {
         let mut proven = world.clone();
         go(&mut world, "m2", &told, NOON);
         assert!(ask(&mut world, "m3").starts_with("version 2.0 failed on m2: "), "{code}");
+        proven.group.safe_mode = false;
+        assert_eq!(ask(&mut proven, "m3"), "offered", "{code}");
         go(&mut proven, "m3", &telling("2.0", "3/2"), NOON);
         go(&mut proven, "m2", &told, NOON);
         assert_eq!(ask(&mut proven, "m4"), "offered", "{code}: it runs well on m3");
@@ -339,7 +276,8 @@ fn strangers_cannot_bar_what_is_no_release_nor_halt_what_is_not_theirs() {
     assert_eq!(ask(&mut world, "m1"), "offered");
     go(&mut world, "m2", &telling("1.0", "3/0 44 9.9"), NOON);
     assert!(world.failed.is_empty() && world.rollout.halt.is_none());
-    // A release of before: it is barred, what is spread today goes on.
+    // A release that it was offered before: it is barred, what is spread today goes on.
+    world.instance = Some(Instance { machine: "m2".into(), offered: "3.0".into(), ..Instance::default() });
     go(&mut world, "m2", &telling("1.0", "3/0 44 3.0"), NOON);
     assert!(world.failed.contains_key("3.0") && world.rollout.halt.is_none());
 }
@@ -476,7 +414,7 @@ fn a_machine_that_was_made_up_costs_little() {
 fn who_is_updating_is_not_forgotten() {
     let mut world = records("safe-mode=false");
     ["m1", "m3"].into_iter().for_each(|machine| assert_eq!(ask(&mut world, machine), "offered"));
-    let rollouts = [Rollout::default(), world.rollout];
+    let rollouts = [Rollout::default(), world.rollout.clone()];
     assert_eq!(choose_forgotten(&["m1", "m2", "m3"], &rollouts), Some("m2"));
     assert_eq!(choose_forgotten(&["m1", "m3"], &rollouts), None);
 }
