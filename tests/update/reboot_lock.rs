@@ -409,16 +409,23 @@ fn commands_use_the_machines_lock_group_and_escape_holders() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    let holder = "a\nb\x1b[2J\u{9b}";
     on_worker(&["set-max", "3"]);
-    on_worker(&["lock", holder]);
+    on_worker(&["lock", "m1"]);
     let status = on_worker(&["status"]);
-    assert!(status.starts_with("Available: 2\nMax: 3\n\nMACHINE ID\na\\nb\\u001b[2J\\u009b\n"), "{status}");
-    assert!(status.contains("\nLOCK GROUP\nworker\n") && !status.contains('\x1b'), "{status}");
-    let json = on_worker(&["status", "--json"]);
-    assert!(!json.contains('\u{9b}'));
-    assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["holders"][0]["id"], holder);
-    assert!(on_worker(&["status", "--group="]).starts_with("Available: 1\nMax: 1\n"));
-    on_worker(&["unlock", holder]);
+    assert!(
+        status.starts_with("Available: 2\nMax: 3\n") && status.contains("\nLOCK GROUP\nworker\n"),
+        "{status}"
+    );
+    on_worker(&["unlock", "m1"]);
     assert!(prints(&endpoints, &["status", "--group=worker"]).starts_with("Available: 3\n"));
+
+    // Other clients of the cluster's lock can write any holder.
+    let holder = "a\nb\x1b[2J\u{9b}";
+    let lock = serde_json::json!({"semaphore": 0, "max": 1, "holders": [holder]});
+    assert_eq!(swap(&endpoints[0], &lock.to_string(), "prevExist=false"), 201);
+    let status = on_worker(&["status", "--group="]);
+    assert!(status.starts_with("Available: 0\nMax: 1\n\nMACHINE ID\na\\nb\\u001b[2J\\u009b\n"), "{status}");
+    let json = on_worker(&["status", "--group=", "--json"]);
+    assert!(!status.contains('\x1b') && !json.contains('\u{9b}'));
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["holders"][0]["id"], holder);
 }
