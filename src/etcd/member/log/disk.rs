@@ -4,13 +4,11 @@
 //! compiled for it. The simulation has a disk of its own that loses and tears
 //! what was not synced, so that the same code meets every crash.
 
-use std::ffi::CString;
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
@@ -68,6 +66,11 @@ pub trait Disk: Clone + Debug {
         self.write(file, bytes, offset)
     }
 
+    /// Times a write to the log together with its sync. With direct I/O either of them can be the slow one.
+    fn timed<T>(&self, write_and_sync: impl FnOnce() -> T) -> T {
+        write_and_sync()
+    }
+
     /// Makes what was written to a file durable whose size did not change.
     fn sync_data(&self, file: &Self::File) -> io::Result<()>;
 
@@ -86,7 +89,7 @@ pub trait Disk: Clone + Debug {
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// What an unprivileged process may still write to the file system of `dir`.
+    /// What this process may still write to the file system of `dir`.
     fn available_bytes(&self, dir: &Path) -> io::Result<u64>;
 
     /// A number that no earlier life of a file had.
@@ -147,11 +150,15 @@ impl Disk for Files {
         tail.append(file, bytes, offset)
     }
 
-    fn sync_data(&self, file: &File) -> io::Result<()> {
+    fn timed<T>(&self, write_and_sync: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
-        let synced = file.sync_data();
+        let outcome = write_and_sync();
         METRICS.log_sync.observe(begun.elapsed());
-        synced
+        outcome
+    }
+
+    fn sync_data(&self, file: &File) -> io::Result<()> {
+        file.sync_data()
     }
 
     fn sync_all(&self, file: &File) -> io::Result<()> {
@@ -177,17 +184,7 @@ impl Disk for Files {
     }
 
     fn available_bytes(&self, dir: &Path) -> io::Result<u64> {
-        let path = CString::new(dir.as_os_str().as_bytes())?;
-        // SAFETY: all of statvfs is plain numbers, for which zeros are valid; the
-        // path ends with a NUL and both pointers live through the call.
-        let (answer, stat) = unsafe {
-            let mut stat: libc::statvfs = std::mem::zeroed();
-            (libc::statvfs(path.as_ptr(), &mut stat), stat)
-        };
-        if answer != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        proa_base::disk::usable_bytes(dir)
     }
 
     /// Two 32-byte random keys of the standard library's hasher, which come

@@ -158,8 +158,10 @@ pub(super) fn start<D: Disk>(
 ) -> Result<D::File, LogError> {
     let live = live_path(dir, sequence);
     let file = open(disk, spare)?;
-    disk.write(&file, head, 0).map_err(failed("write", spare))?;
-    disk.sync_data(&file).map_err(failed("sync", spare))?;
+    disk.timed(|| {
+        disk.write(&file, head, 0).map_err(failed("write", spare))?;
+        disk.sync_data(&file).map_err(failed("sync", spare))
+    })?;
     rename(disk, spare, &live)?;
     sync_dir(disk, dir)?;
     Ok(file)
@@ -173,9 +175,11 @@ pub(super) fn open<D: Disk>(disk: &D, path: &Path) -> Result<D::File, LogError> 
 /// Writes `bytes` at the end of the live segment and waits until they are on the disk.
 pub(super) fn append<D: Disk>(disk: &D, live: &mut Live<D::File>, bytes: &[u8]) -> Result<(), LogError> {
     let Live { file, tail, path, end } = live;
-    disk.append(file, tail, bytes, end.offset as u64).map_err(failed("write", path))?;
-    // The size never changes, so data is all there is to sync.
-    disk.sync_data(file).map_err(failed("sync", path))
+    disk.timed(|| {
+        disk.append(file, tail, bytes, end.offset as u64).map_err(failed("write", path))?;
+        // The size never changes, so data is all there is to sync.
+        disk.sync_data(file).map_err(failed("sync", path))
+    })
 }
 
 /// Overwrites everything from `offset` on with zeros, durably.
@@ -219,7 +223,7 @@ pub(super) fn make_dir<D: Disk>(disk: &D, dir: &Path) -> Result<(), LogError> {
     }
 }
 
-/// What an unprivileged process may still write to the file system of `dir`.
+/// What this process may still write to the file system of `dir`.
 pub(super) fn available_bytes<D: Disk>(disk: &D, dir: &Path) -> Result<u64, LogError> {
     disk.available_bytes(dir).map_err(failed("measure", dir))
 }
