@@ -113,6 +113,8 @@ errors! {
     LeaderChanged = Unavailable "etcdserver: leader changed";
     /// The server is stopping.
     Stopped = Unavailable "etcdserver: server stopped";
+    /// The member's disk is stalled or full; the request had no effect. Upstream etcd has no such error.
+    Degraded = Unavailable "etcdserver: member is degraded";
     /// No answer in time; whether the request was done is not known.
     Timeout = Unavailable "etcdserver: request timed out";
     /// No answer in time, and the leader was lost meanwhile.

@@ -70,12 +70,20 @@ pub(crate) fn classify(status: Status) -> Error {
         return Error::Unavailable { text: chain(&status), sent: false };
     }
     match status.code() {
+        Code::Unavailable if is_degraded(status.message()) => {
+            Error::Unavailable { text: chain(&status), sent: false }
+        }
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
             Error::Unavailable { text: chain(&status), sent: true }
         }
         _ if status.source().is_some() => Error::Unavailable { text: chain(&status), sent: true },
         code => Error::Refused { code, text: status.message().to_owned() },
     }
+}
+
+/// Whether `text` is the refusal of a member whose disk is stalled or full.
+pub(crate) fn is_degraded(text: &str) -> bool {
+    text.starts_with(proa_etcd_api::EtcdError::Degraded.text())
 }
 
 fn was_never_sent(status: &Status) -> bool {
@@ -127,6 +135,7 @@ mod tests {
         let rows = [
             ("connect", from_transport(Code::Unavailable, refused), "unavailable unsent"),
             ("no leader", Status::unavailable("etcdserver: no leader"), "unavailable sent"),
+            ("degraded", Status::unavailable("etcdserver: member is degraded: m1"), "unavailable unsent"),
             ("deadline", Status::deadline_exceeded("late"), "unavailable sent"),
             ("compacted", Status::out_of_range("etcdserver: mvcc: ..."), "refused"),
             ("no space", Status::resource_exhausted("etcdserver: ..."), "refused"),

@@ -12,7 +12,7 @@ use proa_etcd_api::etcdserverpb::{Member, MemberListRequest, StatusRequest};
 use tonic::transport::Channel;
 
 use crate::endpoint::Members;
-use crate::error::{Error, classify};
+use crate::error::{Error, classify, is_degraded};
 use crate::pb::{ClusterClient, MaintenanceClient};
 use crate::timeouts::Timeouts;
 use proa_net::tls::ClientTls;
@@ -195,13 +195,15 @@ impl Route {
         away.urls = urls;
     }
 
-    /// Goes back to a configured member that has a leader.
+    /// Goes back to a configured member that has a leader and is not degraded.
     async fn probe(self: Arc<Self>) {
         let (number, channel) = self.home.current();
         let mut client = MaintenanceClient::new(channel);
         let asking = client.status(StatusRequest {});
         let is_back = match tokio::time::timeout(self.timeouts.request, asking).await {
-            Ok(Ok(status)) => status.get_ref().leader != 0,
+            Ok(Ok(status)) => {
+                status.get_ref().leader != 0 && !status.get_ref().errors.iter().any(|text| is_degraded(text))
+            }
             // One that wants a token first is there.
             Ok(Err(status)) => matches!(classify(status), Error::Refused { .. }),
             Err(_) => false,

@@ -3,6 +3,7 @@
 use raft::eraftpb::{ConfState, Entry, HardState};
 
 use crate::cache::Position;
+use crate::withdraw::ELECTION_DELAY;
 
 /// Settings of one member.
 #[derive(Clone, Debug)]
@@ -45,6 +46,7 @@ impl Config {
         raft::Config {
             id: self.id,
             election_tick: self.election_ticks,
+            max_election_tick: (2 + ELECTION_DELAY) * self.election_ticks,
             heartbeat_tick: 1,
             applied,
             // etcd's own limit; 0, the library's default, sends one entry at a time.

@@ -19,12 +19,14 @@ mod cache;
 mod change;
 mod config;
 pub mod founding;
+pub mod health;
 pub mod ids;
 mod input;
 mod look;
 mod output;
 mod reads;
 mod replica;
+mod withdraw;
 
 pub use cache::Position;
 pub use change::{BadConfChange, decode_conf_change, encode_conf_change};

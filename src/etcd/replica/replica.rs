@@ -11,6 +11,7 @@ use crate::config::{Config, Start, StartError};
 use crate::input::{Broken, Dropped, Here, Verdict, judge};
 use crate::output::{Output, ProposeError, SnapshotWanted, Standing, Write};
 use crate::reads::Reads;
+use crate::withdraw::ELECTION_DELAY;
 
 /// Messages of one raft-rs `Ready`, held until it is on the disk.
 pub(crate) struct Held {
@@ -33,6 +34,7 @@ pub struct Replica {
     durable_term: u64,
     pending_terms: VecDeque<(u64, u64)>,
     timeout_ticks: usize,
+    pub(crate) is_withdrawn: bool,
     random: u64,
 }
 
@@ -63,6 +65,7 @@ impl Replica {
             written_state: hard_state,
             pending_terms: VecDeque::new(),
             timeout_ticks: config.election_ticks,
+            is_withdrawn: false,
             random: config.seed,
             config,
         };
@@ -239,7 +242,8 @@ impl Replica {
         // A pre-vote promises nothing, so asking for it again takes nothing back.
         let may_ask = matches!(raft.state, StateRole::Follower | StateRole::PreCandidate);
         // Who is not known to have a vote would win an election of nobody.
-        if may_ask && raft.promotable() && raft.leader_id == 0 && !self.disk_is_behind() {
+        if may_ask && raft.promotable() && raft.leader_id == 0 && !self.disk_is_behind() && !self.is_withdrawn
+        {
             self.campaign();
         }
     }
@@ -381,11 +385,12 @@ impl Replica {
 
     /// Puts our own timeout back: raft-rs draws one at random at every reset,
     /// and randomness is an argument here.
-    fn keep_timeout(&mut self) {
+    pub(crate) fn keep_timeout(&mut self) {
         if self.raw.raft.term != self.standing.term || self.standing().role != self.standing.role {
             self.draw_timeout();
         }
-        self.raw.raft.set_randomized_election_timeout(self.timeout_ticks);
+        let delay = if self.is_withdrawn { ELECTION_DELAY * self.config.election_ticks } else { 0 };
+        self.raw.raft.set_randomized_election_timeout(self.timeout_ticks + delay);
     }
 
     fn draw_timeout(&mut self) {

@@ -5,17 +5,23 @@
 //! with a status by which they go on at another member.
 
 use std::pin::Pin;
+use std::sync::mpsc::RecvTimeoutError;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Frame;
 use proa_etcd_api::EtcdError;
+use proa_etcd_member::node::Node;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::grpc::refuse;
+
+/// How long the threads of a member with a storage fault may take to stop.
+const DEGRADED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the member ends; clones hear of the same end.
 #[derive(Clone, Debug)]
@@ -55,6 +61,22 @@ impl Ending {
     pub fn cut(&self, answers: Body) -> Body {
         Body::new(Cut { answers: Some(answers), ends: self.0.clone(), end: Box::pin(self.begun()) })
     }
+}
+
+/// Stops the member's threads. If they are blocked on a stalled or full disk, the process exits
+/// without them. That is as safe as a crash: everything acknowledged is in the log.
+pub fn stop_node(node: Node) {
+    let (_running, stopped) = std::sync::mpsc::channel::<()>();
+    if let Some(fault) = node.health().fault {
+        std::thread::spawn(move || {
+            if stopped.recv_timeout(DEGRADED_STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+                tracing::warn!("exiting without closing the database: {fault}");
+                // SAFETY: ends the process. RocksDB's threads would not survive the exit handlers.
+                unsafe { libc::_exit(1) }
+            }
+        });
+    }
+    node.stop();
 }
 
 /// What ends with the member is answered with when it ends before.

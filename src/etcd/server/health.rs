@@ -9,6 +9,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use proa_etcd_api::EtcdError;
 use proa_etcd_api::etcdserverpb::{AlarmType, RangeRequest};
 use proa_etcd_member::answers::{method_not_allowed, respond, text};
+use proa_etcd_member::node::Fault;
 use tonic::body::Body;
 
 use crate::grpc::Front;
@@ -34,7 +35,7 @@ impl Check {
     }
 }
 
-/// A member lives as long as it answers from its own state; to be ready it
+/// A member lives as long as it answers from its own state and its disk is not stalled; to be ready it
 /// must be a voting member of a majority.
 const LIVE: &[Check] = &[Check::SerializableRead];
 const READY: &[Check] =
@@ -146,8 +147,18 @@ async fn run(front: &Arc<Front>, check: Check) -> Result<(), String> {
                 false => Ok(()),
             }
         }
-        Check::SerializableRead => read_here(front).map_err(|error| error.to_string()),
-        Check::LinearizableRead => read_everywhere(front).await.map_err(|error| error.to_string()),
+        Check::SerializableRead => match front.node.health().fault {
+            Some(fault @ (Fault::LogStalled | Fault::ApplyStalled)) => {
+                Err(format!("{}: {fault}", EtcdError::Degraded))
+            }
+            Some(Fault::DiskFull) | None => read_here(front).map_err(|error| error.to_string()),
+        },
+        Check::LinearizableRead => {
+            read_everywhere(front).await.map_err(|error| match front.node.health().fault {
+                Some(fault) => format!("{error}: {fault}"),
+                None => error.to_string(),
+            })
+        }
         Check::NonLearner => match front.node.status().borrow().is_learner {
             true => Err("not supported for learner".to_owned()),
             false => Ok(()),

@@ -101,7 +101,8 @@ async fn count_keys(front: &Arc<Front>, counting: metrics::Counting) {
 fn metrics_page(front: &Front) -> String {
     let head = front.node.view().head;
     // By itself: it is let go before the other locks are taken.
-    let status = front.node.now().clone();
+    let mut status = front.node.now().clone();
+    status.health = front.node.health();
     metrics::render(&metrics::Facts {
         status,
         pending_proposals: front.node.pending_proposals(),

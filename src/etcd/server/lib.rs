@@ -40,6 +40,7 @@ mod takeover;
 mod together;
 mod v2;
 mod visitors;
+mod watchdog;
 
 pub use guests::Protected;
 pub use run::{RunError, run};

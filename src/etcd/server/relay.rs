@@ -266,6 +266,7 @@ fn serve(settings: &Settings) -> std::io::Result<()> {
         let listener = Listen::from(address).bind().map_err(named)?;
         // The words of etcd's gateway: there are programs that wait for them.
         tracing::info!("gateway: ready to proxy client requests at {address} to {}", urls.join(","));
+        crate::watchdog::Watchdog::start();
         tell_systemd();
         let (_keep, urls) = watch::channel(urls);
         let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;

@@ -35,6 +35,7 @@ use crate::settings::Settled;
 use crate::space::{self, Space};
 use crate::takeover::{self, TakeoverError};
 use crate::v2::V2;
+use crate::watchdog::Watchdog;
 use crate::{compaction, copy, enter, listen, logging};
 
 /// How long requests that were taken in hold up the end of the member. They take
@@ -151,7 +152,7 @@ fn stop(runtime: Runtime, node: Option<Node>) {
         tracing::warn!("stopping with reads that have not ended");
     }
     if let Some(node) = node {
-        node.stop();
+        crate::ending::stop_node(node);
     }
 }
 
@@ -198,6 +199,7 @@ fn resolve(text: &str, patience: Duration) -> Option<SocketAddr> {
 /// was started is left in `started` for its caller to stop.
 async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -> Result<(), RunError> {
     let mut signals = Signals::new()?;
+    let watchdog = Watchdog::start();
     let client_tls = config.client_tls.as_ref().map(ServerPlan::open).transpose()?;
     let peer_tls = config.peer_tls.open()?;
     let programs = config.programs.clone().map(|pass| ClientTls::new(pass.into())).transpose()?;
@@ -242,6 +244,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         .await
         .map_err(|error| RunError::System { what: "starting the member", source: error.into() })??;
     *started = Some(node.clone());
+    watchdog.watch(&node);
     let (end, ending) = Ending::new();
     let front = front(config, &node, jwt, ending);
     let database = config.data_dir.join("db");
@@ -373,6 +376,7 @@ fn front(config: &Config, node: &Node, jwt: Option<Jwt>, ending: Ending) -> Arc<
     if let Some(pass) = &config.programs {
         crate::identities::start(&node, pass.file().to_owned());
     }
+    node.set_essential_prefixes([&config.protected.prefixes[..], &config.protected.v2_prefixes].concat());
     Arc::new(Front {
         node,
         hub,

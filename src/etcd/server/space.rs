@@ -1,8 +1,9 @@
-//! Room for data: the quota, the disk, and the alarm that says it is short.
+//! The quota and its NOSPACE alarm.
+//!
+//! Free disk space is measured here too, but raises no alarm, which would stop the whole cluster:
+//! the member's health monitor handles it.
 
-use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,21 +12,18 @@ use std::time::Duration;
 use proa_etcd_api::command::{Command, command::Op};
 use proa_etcd_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use proa_etcd_member::database::Size;
-use proa_etcd_member::node::Node;
+use proa_etcd_member::node::{LOW_BYTES, Node};
 use proa_etcd_store::{Raiser, Reply};
 
 /// How often the disk is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// What must stay free on the disk: the 32 MiB below which the log takes nothing
-/// at all, not even what makes room, and what can be written between two looks.
-const FREE_BYTES: u64 = 96 << 20;
 /// The database's files may take this many times the quota while deleted data
 /// waits to be given back: merging rewrites at most all of it once.
 const MOST_TIMES_QUOTA: u64 = 2;
 /// And this much beside, however small the quota: eight files of 8 MiB gather
 /// before they are merged, and half as much is in memory on its way to files.
 const MERGING_BYTES: u64 = 96 << 20;
-/// Of the quota and of [`FREE_BYTES`], what must be regained before writes are
+/// Of the quota, what must be regained before writes are
 /// taken again, so that the alarm does not flutter.
 const REGAIN_PERCENT: u64 = 5;
 
@@ -49,7 +47,7 @@ struct Seen {
 }
 
 impl Space {
-    /// Whether writes that grow the database are to be refused.
+    /// Whether the quota is exceeded, so that writes that grow the database are to be refused.
     pub fn is_low(&self) -> bool {
         self.low.load(Ordering::Relaxed)
     }
@@ -73,39 +71,59 @@ impl Space {
     }
 }
 
-/// Whether room is short, given whether it was.
+/// Whether the quota is exceeded, given whether it was.
 ///
 /// What has been deleted and compacted comes back by itself a little later, so
 /// the quota counts what is in use; but the disk must bear the rest meanwhile.
-fn is_short(was_short: bool, seen: Seen, quota_bytes: u64) -> bool {
+fn is_over_quota(was_short: bool, seen: Seen, quota_bytes: u64) -> bool {
     let regained = if was_short { REGAIN_PERCENT } else { 0 };
     let most = quota_bytes - quota_bytes / 100 * regained;
-    let least_free = FREE_BYTES + FREE_BYTES / 100 * regained;
     let most_total = most.saturating_mul(MOST_TIMES_QUOTA).saturating_add(MERGING_BYTES);
-    let is_full = seen.in_use_bytes > most || seen.total_bytes > most_total;
-    is_full || seen.free_bytes < least_free
+    seen.in_use_bytes > most || seen.total_bytes > most_total
 }
 
-/// Looks at the disk for as long as the process lives, and keeps this member's
-/// alarm in step with what it sees.
+/// Measures the database and the disk for as long as the process lives.
 pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, quota_bytes: u64) {
+    let mut alarms = None;
     loop {
         let (look, at) = (folder.clone(), node.clone());
         match tokio::task::spawn_blocking(move || look_at(&look, at.view().view.size().in_use_bytes)).await {
             Ok(Ok(seen)) => {
+                node.set_free_bytes(seen.free_bytes);
                 space.total_bytes.store(seen.total_bytes, Ordering::Relaxed);
                 space.in_use_bytes.store(seen.in_use_bytes, Ordering::Relaxed);
-                space.spare_bytes.store(seen.free_bytes.saturating_sub(FREE_BYTES), Ordering::Relaxed);
-                space.low.store(is_short(space.is_low(), seen, quota_bytes), Ordering::Relaxed);
+                space.spare_bytes.store(seen.free_bytes.saturating_sub(LOW_BYTES), Ordering::Relaxed);
+                space.low.store(is_over_quota(space.is_low(), seen, quota_bytes), Ordering::Relaxed);
+                // A task of its own, because a proposal can take seconds.
+                alarms.get_or_insert_with(|| tokio::spawn(keep_alarms(Arc::clone(&space), node.clone())));
             }
             Ok(Err(error)) => tracing::warn!("{}: {error}", folder.display()),
             Err(_) => return,
         }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Keeps this member's alarm in step with its quota. As the leader, also clears the alarms of absent
+/// members while the data is within the quota: older releases raise one for their own full disk.
+async fn keep_alarms(space: Arc<Space>, node: Node) {
+    loop {
         // Compared with what is raised, not with what was done last: an alarm
         // may be of an earlier run, and somebody may have cleared it by hand.
-        let low = space.is_low();
-        if must_change(node.raiser(AlarmType::Nospace), low) && set_alarm(&node, low).await {
+        let at = node.clone();
+        let raised =
+            tokio::task::spawn_blocking(move || (at.raiser(AlarmType::Nospace), at.orphaned_alarms()));
+        let Ok((raiser, orphaned)) = raised.await else { return };
+        let (low, own_id) = (space.is_low(), node.now().member_id);
+        if must_change(raiser, low) && set_alarm(&node, own_id, low).await {
             tracing::warn!("alarm NOSPACE is {}", if low { "raised" } else { "cleared" });
+        }
+        for member_id in orphaned {
+            if !low && set_alarm(&node, member_id, false).await {
+                tracing::warn!(
+                    "cleared the NOSPACE alarm of member {member_id:x}, which is down or degraded"
+                );
+            }
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -121,15 +139,18 @@ fn must_change(raiser: Option<Raiser>, is_short: bool) -> bool {
     }
 }
 
-async fn set_alarm(node: &Node, on: bool) -> bool {
+async fn set_alarm(node: &Node, member_id: u64, on: bool) -> bool {
     let action = if on { AlarmAction::Activate } else { AlarmAction::Deactivate };
-    let member_id = node.status().borrow().member_id;
     let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 };
     matches!(node.propose_as_member(Command { op: Some(Op::Alarm(request)) }).await, Ok(Reply::Alarm(_)))
 }
 
 fn look_at(folder: &Path, in_use_bytes: u64) -> io::Result<Seen> {
-    Ok(Seen { total_bytes: size_of(folder)?, in_use_bytes, free_bytes: free_bytes(folder)? })
+    Ok(Seen {
+        total_bytes: size_of(folder)?,
+        in_use_bytes,
+        free_bytes: proa_base::disk::usable_bytes(folder)?,
+    })
 }
 
 /// Bytes of all files below `folder`.
@@ -142,18 +163,6 @@ fn size_of(folder: &Path) -> io::Result<u64> {
         sum += if metadata.is_dir() { size_of(&entry.path()).unwrap_or(0) } else { metadata.len() };
     }
     Ok(sum)
-}
-
-/// What an ordinary user may still write to the file system of `folder`.
-fn free_bytes(folder: &Path) -> io::Result<u64> {
-    let path = CString::new(folder.as_os_str().as_bytes())?;
-    // SAFETY: a statvfs of zeros is a valid value of that plain C struct.
-    let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: path ends with NUL and stat is ours to write.
-    if unsafe { libc::statvfs(path.as_ptr(), &mut stat) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 #[cfg(test)]
@@ -173,13 +182,11 @@ mod tests {
             ("well below",          true,  quota / 100 * 94,  quota,     GIB,             false),
             ("much to give back",   false, GIB,               2 * quota, GIB,             false),
             ("too much of it",      false, GIB,               5 * GIB,   GIB,             true),
-            ("disk nearly full",    false, GIB,               GIB,       FREE_BYTES - 1,  true),
-            ("a little room again", true,  GIB,               GIB,       FREE_BYTES + 1,  true),
-            ("room again",          true,  GIB,               GIB,       2 * FREE_BYTES,  false),
+            ("disk full",           false, GIB,               GIB,       0,               false),
         ];
         for (name, was_short, in_use_bytes, total_bytes, free_bytes, want) in rows {
             let seen = Seen { total_bytes, in_use_bytes, free_bytes };
-            assert_eq!(is_short(was_short, seen, quota), want, "{name}");
+            assert_eq!(is_over_quota(was_short, seen, quota), want, "{name}");
         }
     }
 

@@ -122,6 +122,34 @@ pub fn takes_space(op: &Op) -> bool {
     }
 }
 
+/// True if a command is a lease grant, or puts only below one of `prefixes`. Machines cannot join or
+/// stop units without these, so they are accepted for as long as possible when disks fill up.
+pub fn is_essential(op: &Op, prefixes: &[String]) -> bool {
+    let is_below = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    match op {
+        Op::LeaseGrant(_) => true,
+        Op::Put(request) => is_below(&request.key),
+        Op::Txn(request) => puts_only(request, &is_below),
+        Op::V2Write(request) => is_below(request.path.as_ref()),
+        Op::DeleteRange(_)
+        | Op::Compaction(_)
+        | Op::LeaseRevoke(_)
+        | Op::LeaseCheckpoint(_)
+        | Op::Alarm(_)
+        | Op::Member(_)
+        | Op::Auth(_)
+        | Op::V2Expire(_) => false,
+    }
+}
+
+fn puts_only(request: &TxnRequest, is_allowed: &dyn Fn(&[u8]) -> bool) -> bool {
+    request.success.iter().chain(&request.failure).all(|op| match &op.request {
+        Some(Request::RequestPut(put)) => is_allowed(&put.key),
+        Some(Request::RequestTxn(inner)) => puts_only(inner, is_allowed),
+        Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => true,
+    })
+}
+
 /// True if some branch of the transaction puts, that is: may need space.
 pub(crate) fn puts(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {

@@ -41,7 +41,8 @@ mod walk;
 pub use alarms::Raiser;
 pub use auth::{AuthState, Bounds, Need, authorise};
 pub use check::{
-    MAX_LEASE_TTL_S, check, check_delete_range, check_put, check_range, check_txn, is_read_only, takes_space,
+    MAX_LEASE_TTL_S, check, check_delete_range, check_put, check_range, check_txn, is_essential,
+    is_read_only, takes_space,
 };
 pub use hash::hash_kv;
 pub use history::{History, Wants, events};

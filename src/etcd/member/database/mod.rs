@@ -23,6 +23,7 @@
 mod cache;
 mod error;
 mod filling;
+mod full;
 mod memory;
 mod merge;
 mod options;
@@ -63,6 +64,7 @@ use view::Iter;
 /// Reading, writing and flushing do not return when the disk fails or bytes
 /// are damaged: they print one line and abort the process. A replica that cannot read its
 /// state has no answer to give, and one that could not write must not go on as if it had.
+/// A full disk is no failure: a write waits for space.
 #[derive(Clone)]
 pub struct Database {
     open: Arc<Open>,
@@ -121,11 +123,11 @@ impl Database {
     /// Writes all of `writes` or nothing. Readers see it at once; it is durable
     /// after a flush.
     pub fn write(&self, writes: &Writes) {
-        let batch = batch_of(writes);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let begun = Instant::now();
-        let written = self.open.db.write_opt(batch, &options);
+        let written =
+            full::wait_for_space(&self.open.path, || self.open.db.write_opt(batch_of(writes), &options));
         METRICS.commit.observe(begun.elapsed());
         self.open.survive("write to", written);
     }
@@ -143,12 +145,19 @@ impl Database {
     /// Makes everything that was written durable, and returns the value that
     /// `position` had when the flush began: the applied index up to which the raft log
     /// is no longer needed. Blocks for as long as the disk takes; views and writes go on.
+    /// `None` if the disk is full.
     pub fn flush(&self, position: &[u8]) -> Option<Vec<u8>> {
         // Read before: a write that arrives during the flush may miss it.
         let durable = self.get(position);
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.open.survive("flush", self.open.db.flush_opt(&options));
+        match self.open.db.flush_opt(&options) {
+            Err(error) if full::is_out_of_space(&error) => {
+                tracing::warn!("cannot flush the database {}: {error}", self.open.path.display());
+                return None;
+            }
+            flushed => self.open.survive("flush", flushed),
+        }
         // A head that cannot be read is reported by those who need it.
         let history_bytes = v2::head(&self.snapshot()).map_or(0, |head| head.history_bytes);
         self.open.fit_buffers(Stored { bytes: self.size().in_use_bytes, history_bytes });

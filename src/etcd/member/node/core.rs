@@ -18,11 +18,12 @@ use prost::Message as _;
 use super::applier::{Accepted, Changed, Decided, ToApplier};
 use super::ask;
 use super::changes::Changes;
+use super::degraded::Storage;
 use super::inline::{Given, Inline};
 use super::membership::Membership;
 use super::outbox::Outbox;
 use super::pace::Turn;
-use super::proposals::{MAX_PENDING, Origin, Pending};
+use super::proposals::Pending;
 use super::reads::Reads;
 use super::shared::{Installed, Shared, ToCore};
 use super::writer::ToWriter;
@@ -58,6 +59,7 @@ pub(super) struct Core {
     /// Unsafe changes of the membership are refused.
     pub(super) is_strict: bool,
     pub(super) state: State,
+    pub(super) storage: Storage,
     /// Nothing where every thread does its own work alone.
     pub(super) inline: Option<Box<dyn Inline>>,
 }
@@ -79,7 +81,7 @@ pub(super) struct State {
     /// The tick in which each member was last heard.
     pub(super) heard: BTreeMap<u64, u64>,
     received: Option<(Position, Vec<CopiedFile>, Receiving)>,
-    copying: bool,
+    pub(super) copying: bool,
     pub(super) ticks: u64,
     pub(super) early: super::early::Early,
     farewell: Option<u64>,
@@ -122,6 +124,7 @@ impl Core {
         let mut state = State::default();
         state.changes.next_token = shared.next_id.load(Ordering::Relaxed) ^ member_id;
         Self {
+            storage: Storage::new(member_id, replica.election_ticks(), tick),
             replica,
             shared,
             peers,
@@ -167,6 +170,7 @@ impl Core {
                     add(&METRICS.heartbeats_late);
                 }
                 next_tick = now + self.tick;
+                *lock(&self.shared.storage.last_tick) = now;
                 self.shared.pace.look();
                 turn.follow(&self.shared.pace);
                 goes_on &= self.on_tick();
@@ -203,7 +207,7 @@ impl Core {
         let _ = self.writer.send(ToWriter::Stop);
         let _ = self.applier.send(ToApplier::Stop);
         self.ask_others();
-        self.state.reads.end();
+        self.state.reads.end(EtcdError::Stopped);
         self.state.changes.end(EtcdError::Stopped);
     }
 
@@ -215,17 +219,14 @@ impl Core {
             ToCore::Change(change, done) => self.on_change(change, done),
             ToCore::Transfer { to } => self.on_transfer(to),
             ToCore::HandOver => {
-                if let Some(successor) = self.replica.successor() {
+                if let Some(successor) = self.storage.monitor.successor().or(self.replica.successor()) {
                     self.on_transfer(successor);
                 }
             }
             ToCore::Peer(incoming) => return self.on_peer(incoming),
             ToCore::Synced { number, installed } => self.on_synced(number, installed),
             ToCore::Applied { position, done } => self.on_applied(position, &done),
-            ToCore::NoSnapshot { to } => {
-                self.state.copying = false;
-                self.replica.snapshot_sent(to, false);
-            }
+            ToCore::NoSnapshot { to } => self.on_snapshot_sent(to, false),
             ToCore::Stop => return false,
         }
         true
@@ -236,10 +237,7 @@ impl Core {
             Incoming::Frame { from, frame } => return self.on_frame(from, frame),
             Incoming::Unreachable(peer) => self.replica.unreachable(peer),
             Incoming::Gone(peer) => self.on_gone(peer),
-            Incoming::SnapshotSent { to, delivered } => {
-                self.state.copying = false;
-                self.replica.snapshot_sent(to, delivered);
-            }
+            Incoming::SnapshotSent { to, delivered } => self.on_snapshot_sent(to, delivered),
             Incoming::Snapshot { message, files, hold } => {
                 let metadata = message.get_snapshot().get_metadata();
                 let position = Position { index: metadata.index, term: metadata.term };
@@ -266,29 +264,8 @@ impl Core {
             // A snapshot travels on a connection of its own, with its files.
             Frame::Raft(message) if message.msg_type == MessageType::MsgSnapshot => {}
             Frame::Raft(message) => return self.step(message),
-            Frame::Forward { id, term, body } => {
-                let standing = self.replica.standing();
-                let leads = standing.role == Role::Leader && standing.term == term;
-                let is_full = self.state.pending.len() >= MAX_PENDING || self.lacks_room(&body);
-                if leads && !is_full && Proposal::decode(body.clone()).is_ok_and(|proposal| proposal.id == id)
-                {
-                    self.hold(Pending { id, body, origin: Some(Origin { member: from, term }) });
-                } else {
-                    self.peers.send(from, &Frame::Refused { id, term, is_full: leads && is_full });
-                }
-            }
-            Frame::Refused { id, term, is_full } => {
-                let forwarded_in = self.state.outstanding.get(&id).map(|(term, _)| *term);
-                if forwarded_in == Some(term)
-                    && let Some((_, body)) = self.state.outstanding.remove(&id)
-                {
-                    if is_full {
-                        self.answer(id, EtcdError::TooManyRequests);
-                    } else {
-                        self.hold(Pending { id, body, origin: None });
-                    }
-                }
-            }
+            Frame::Forward { id, term, body } => self.on_forward(from, id, term, body),
+            Frame::Refused { id, term, is_full } => self.on_refused(id, term, is_full),
             Frame::Ask { id, body } => ask::on_question(&self.shared, from, id, body),
             Frame::Answer { id, body } => ask::on_answer(&self.shared, id, body),
         }
@@ -298,7 +275,7 @@ impl Core {
     fn step(&mut self, message: proa_etcd_replica::eraftpb::Message) -> bool {
         // Its connections are refused, but this came before. Raft follows a leader of a
         // later term even if that is no member, and those who were left may have one.
-        if self.membership.removed.contains(&message.from) {
+        if self.membership.removed.contains(&message.from) || !self.admits(&message) {
             return true;
         }
         let stepped = self.replica.step(message);
@@ -342,6 +319,7 @@ impl Core {
     pub(super) fn on_tick(&mut self) -> bool {
         self.replica.tick();
         self.state.ticks += 1;
+        self.check_storage();
         self.elect_early();
         self.look_at_room();
         self.state.reads.tidy();
@@ -389,8 +367,10 @@ impl Core {
     /// Does all that raft wants done.
     pub(super) fn perform(&mut self) {
         let output = self.replica.poll();
+        self.storage.monitor.follow(self.replica.standing());
         let Output { send, snapshots, writes, committed, reads, standing } = output;
-        for message in send {
+        for mut message in send {
+            self.storage.monitor.annotate(&mut message);
             let to = message.to;
             if !self.peers.send(to, &Frame::Raft(message)) {
                 self.replica.unreachable(to);
@@ -399,13 +379,16 @@ impl Core {
         for write in writes {
             self.write(write);
         }
+        if let Some(last) = committed.last() {
+            self.shared.storage.applying.store(last.index, Ordering::Relaxed);
+        }
         let decided = committed.into_iter().map(|entry| self.decide(entry)).collect();
         self.give_to_applier(decided);
         for ready in reads {
             self.let_read(ready);
         }
         for wanted in snapshots {
-            if self.state.copying {
+            if !self.may_send_snapshot(wanted.to) {
                 self.replica.snapshot_sent(wanted.to, false);
             } else {
                 self.state.copying = true;
@@ -421,7 +404,7 @@ impl Core {
         let Some(position) = write.snapshot else { return self.give_to_writer(write) };
         match self.state.received.take() {
             Some((received, files, hold)) if received == position => {
-                self.state.given.write = write.number;
+                (self.state.given.write, self.storage.install) = (write.number, write.number);
                 // The writer ends only with the member.
                 let _ = self.writer.send(ToWriter::Install { write, files, hold });
             }

@@ -37,7 +37,7 @@ const HAND_OVER: Duration = Duration::from_secs(1);
 /// A running member. Clones are handles to the same one.
 #[derive(Clone)]
 pub struct Node {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 impl Node {
@@ -158,9 +158,11 @@ impl Node {
         self.shared.view.is_away()
     }
 
-    /// The raised alarms, by member.
+    /// The raised alarms by member, then [`Node::disk_alarm`].
     pub fn alarms(&self) -> Vec<AlarmMember> {
-        lock(&self.shared.machine).alarms()
+        let mut alarms = lock(&self.shared.machine).alarms();
+        alarms.extend(self.disk_alarm().filter(|alarm| !alarms.contains(alarm)));
+        alarms
     }
 
     /// Who has raised this alarm for this member, if it is raised.

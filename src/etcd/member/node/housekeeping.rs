@@ -40,10 +40,13 @@ impl<S: Storage> Applier<S> {
         self.flush();
     }
 
-    /// Begins a flush on another thread, unless one is on its way.
+    /// Begins a flush on another thread, unless one is on its way or the disk has no room for it.
     pub(super) fn flush(&mut self) -> bool {
         // To wait for the one before would hold up everything that is applied.
         if self.flushing.as_ref().is_some_and(|flushing| !flushing.is_finished()) {
+            return false;
+        }
+        if !self.shared.storage.can_flush() {
             return false;
         }
         let entries = self.applied.index.saturating_sub(self.compacted);

@@ -34,6 +34,7 @@ mod assemble;
 mod boot;
 mod changes;
 mod core;
+mod degraded;
 mod early;
 mod entry;
 mod error;
@@ -58,11 +59,14 @@ mod tests;
 mod types;
 mod writer;
 
+pub(crate) use degraded::FULL_BYTES;
+pub use degraded::LOW_BYTES;
 pub use error::NodeError;
 pub use handle::{Node, is_member};
 pub use leaders::follow_leaders;
 pub use look::Seen;
 pub use meta::write_durably;
+pub use proa_etcd_replica::health::{DiskSpace, Fault, Health};
 pub use restore::{NewMember, create_from, create_stranger};
 pub use types::{
     Answerer, AuthStamp, Bootstrap, EventSink, MemberChange, MembersChanged, NodeConfig, ReadView, Status,

@@ -2,7 +2,6 @@
 //! proposed again when the log proves that they were lost.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use proa_etcd_api::EtcdError;
@@ -50,7 +49,9 @@ pub(super) struct Origin {
 impl Core {
     pub(super) fn on_propose(&mut self, id: u64, body: Bytes) {
         let lag = self.replica.committed().saturating_sub(self.replica.applied_index());
-        let refusal = if self.is_leader() && self.lacks_room(&body) {
+        let refusal = if self.is_withdrawn() {
+            Some(EtcdError::Degraded)
+        } else if self.lacks_room(&body) {
             Some(EtcdError::NoSpace)
         } else if self.state.pending.len() >= MAX_PENDING || lag > MAX_UNAPPLIED {
             Some(EtcdError::TooManyRequests)
@@ -63,15 +64,30 @@ impl Core {
         }
     }
 
-    /// Whether room is so short that this must not be proposed. What gives space
-    /// back goes on: the log keeps segments ready for just that.
-    pub(super) fn lacks_room(&self, body: &Bytes) -> bool {
-        if !self.shared.is_disk_low.load(Ordering::Relaxed) {
-            return false;
+    /// Takes a proposal that a member forwarded to the leader of `term`.
+    pub(super) fn on_forward(&mut self, from: u64, id: u64, term: u64, body: Bytes) {
+        let standing = self.replica.standing();
+        let leads = standing.role == Role::Leader && standing.term == term;
+        let is_full = self.state.pending.len() >= MAX_PENDING || self.lacks_room(&body);
+        if leads && !is_full && Proposal::decode(body.clone()).is_ok_and(|proposal| proposal.id == id) {
+            self.hold(Pending { id, body, origin: Some(Origin { member: from, term }) });
+        } else {
+            self.peers.send(from, &Frame::Refused { id, term, is_full: leads && is_full });
         }
-        let proposal = Proposal::decode(body.clone()).unwrap_or_default();
-        let op = proposal.command.and_then(|command| command.op);
-        op.is_some_and(|op| proa_etcd_store::takes_space(&op))
+    }
+
+    /// The leader of `term` did not accept a forwarded proposal.
+    pub(super) fn on_refused(&mut self, id: u64, term: u64, is_full: bool) {
+        let forwarded_in = self.state.outstanding.get(&id).map(|(term, _)| *term);
+        if forwarded_in == Some(term)
+            && let Some((_, body)) = self.state.outstanding.remove(&id)
+        {
+            if is_full {
+                self.answer(id, EtcdError::TooManyRequests);
+            } else {
+                self.hold(Pending { id, body, origin: None });
+            }
+        }
     }
 
     pub(super) fn answer(&self, id: u64, error: EtcdError) {

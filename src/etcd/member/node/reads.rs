@@ -21,17 +21,19 @@ impl Reads {
         self.0.retain(|_, waiter| !waiter.is_closed());
     }
 
-    /// The member is over.
-    pub(super) fn end(&mut self) {
+    /// Refuses all that wait.
+    pub(super) fn end(&mut self, error: EtcdError) {
         for waiter in std::mem::take(&mut self.0).into_values() {
-            let _ = waiter.send(Err(EtcdError::Stopped));
+            let _ = waiter.send(Err(error));
         }
     }
 }
 
 impl Core {
     pub(super) fn on_read(&mut self, waiter: Waiter<()>) {
-        if self.state.reads.0.len() >= MAX_PENDING {
+        if self.is_withdrawn() {
+            let _ = waiter.send(Err(EtcdError::Degraded));
+        } else if self.state.reads.0.len() >= MAX_PENDING {
             let _ = waiter.send(Err(EtcdError::TooManyRequests));
         } else {
             self.state.reads.0.insert(self.replica.read_index(), waiter);

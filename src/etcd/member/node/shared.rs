@@ -80,6 +80,7 @@ pub(super) struct Shared {
     pub(super) pace: Pace,
     /// The log's file system is nearly full: no more proposals.
     pub(super) is_disk_low: AtomicBool,
+    pub(super) storage: super::degraded::Signals,
     /// The member was told to end.
     pub(super) is_ending: AtomicBool,
     pub(super) threads: Mutex<Vec<JoinHandle<()>>>,

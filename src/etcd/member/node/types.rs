@@ -7,6 +7,7 @@ use std::sync::Arc;
 use proa_etcd_api::command::{V2Event, v2_write};
 use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_api::mvccpb::Event;
+use proa_etcd_replica::health::Health;
 use proa_etcd_store::{AuthState, Head, v2};
 
 use crate::database::StoredView;
@@ -113,6 +114,8 @@ pub struct Status {
     pub is_leader: bool,
     /// Whether this member has no vote.
     pub is_learner: bool,
+    /// The state of its disk.
+    pub health: Health,
     /// Why this member stopped for good; the process must end.
     pub stopped: Option<Arc<str>>,
 }

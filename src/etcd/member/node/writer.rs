@@ -26,6 +26,8 @@ use crate::peer::snapshot::Receiving;
 const MAX_JOINED_BYTES: usize = 8 << 20;
 /// Pause between two tries when the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
+/// Preallocated log space that is kept for deletions and elections when the disk is full.
+const EXHAUSTED_BYTES: u64 = 256 << 10;
 
 /// What the log writer is told.
 pub(super) enum ToWriter {
@@ -116,18 +118,21 @@ impl<D: Disk> Writer<D> {
     }
 
     pub(super) fn look_at_room(&mut self) {
-        if let Err(error) = self.log.reserve() {
-            tracing::warn!("{error}");
+        match self.log.reserve() {
+            // The raft thread reports a full disk, once.
+            Ok(()) | Err(LogError::NoSpace { .. }) => {}
+            Err(error) => abort(&error),
         }
-        let is_low = self.log.room().map_or(true, |room| room.low);
-        self.set_disk_low(is_low);
+        let room = self.log.room().unwrap_or_else(|error| abort(&error));
+        self.set_room(room.low, room.low && room.reserved_bytes < EXHAUSTED_BYTES);
     }
 
-    /// Notes whether room is short. When it becomes so, the database is flushed:
+    /// Notes whether room is short. Once the preallocated space runs out, the database is flushed:
     /// that lets the log give up segments.
-    fn set_disk_low(&mut self, is_low: bool) {
-        let was_low = self.shared.is_disk_low.swap(is_low, Ordering::Relaxed);
-        if is_low && !was_low {
+    fn set_room(&mut self, is_low: bool, is_exhausted: bool) {
+        self.shared.is_disk_low.store(is_low, Ordering::Relaxed);
+        let was_exhausted = self.shared.storage.is_log_exhausted.swap(is_exhausted, Ordering::Relaxed);
+        if is_exhausted && !was_exhausted {
             // The applier ends only with the member.
             let _ = self.applier.send(ToApplier::Flush);
         }
@@ -179,6 +184,7 @@ impl<D: Disk> Writer<D> {
     /// there is no way on but to try again or to end: `None` when the member
     /// was told to stop while the disk was full.
     fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) -> Option<Persisted> {
+        let mut is_reported = false;
         loop {
             match self.log.append(entries, hard_state) {
                 Ok(receipt) => return Some(receipt),
@@ -186,8 +192,10 @@ impl<D: Disk> Writer<D> {
                     return None;
                 }
                 Err(error @ LogError::NoSpace { .. }) => {
-                    self.set_disk_low(true);
-                    tracing::error!("{error}; trying again");
+                    self.set_room(true, true);
+                    if !std::mem::replace(&mut is_reported, true) {
+                        tracing::error!("{error}; waiting for free space");
+                    }
                     self.make_room();
                 }
                 Err(error) => abort(&error),

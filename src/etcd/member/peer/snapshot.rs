@@ -149,9 +149,11 @@ pub(super) fn receive(
     }
     tracing::info!("receiving a snapshot of {total} bytes from member {:x}", message.from);
     let folder = start_receiving(database).map_err(io::Error::other)?;
-    for file in &files {
-        let path = received_file(&folder, &file.name).map_err(io::Error::other)?;
-        receive_file(&mut stream, &path, file)?;
+    if let Err(error) = receive_files(&mut stream, &folder, &files, total) {
+        tracing::warn!("cannot receive the snapshot: {error}");
+        // A partial copy would keep the disk full.
+        let _ = std::fs::remove_dir_all(&folder);
+        return Err(error);
     }
     inbox(Incoming::Snapshot { message, files, hold });
     stream.write_all(&[DONE])?;
@@ -167,6 +169,24 @@ fn check_message(message: &Message, handshake: &Handshake) -> io::Result<()> {
     if (message.from, message.to) != (handshake.from, handshake.to) {
         let (from, to) = (message.from, message.to);
         return Err(io::Error::other(format!("the snapshot is from member {from:x} to member {to:x}")));
+    }
+    Ok(())
+}
+
+fn receive_files(
+    stream: &mut BlockingStream,
+    folder: &Path,
+    files: &[CopiedFile],
+    total: u64,
+) -> io::Result<()> {
+    let (needed, free) = (total + crate::node::FULL_BYTES, proa_base::disk::usable_bytes(folder)?);
+    if free < needed {
+        let why = format!("it needs {needed} bytes of free disk space, and there are {free}");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    for file in files {
+        let path = received_file(folder, &file.name).map_err(io::Error::other)?;
+        receive_file(stream, &path, file)?;
     }
     Ok(())
 }

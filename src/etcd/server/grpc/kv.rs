@@ -26,7 +26,7 @@ impl Kv for Front {
             if self.node.now().is_learner {
                 return Err(refuse(EtcdError::NotSupportedForLearner));
             }
-            self.node.linearizable().await.map_err(refuse)?;
+            self.node.linearizable().await.map_err(|error| super::degraded::explain(&self.node, error))?;
         }
         // What may be read is decided by the state that is read.
         let now = self.node.view();

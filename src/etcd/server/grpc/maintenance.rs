@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use proa_etcd_api::command::command::Op;
+use proa_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use proa_etcd_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
@@ -27,8 +28,13 @@ use crate::metrics::SERVICE;
 impl Maintenance for Front {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let by = self.caller(&request).await?;
-        match self.propose(&by, Op::Alarm(request.into_inner())).await? {
+        let request = request.into_inner();
+        let lists_space = request.action() == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
+        match self.propose(&by, Op::Alarm(request)).await? {
             Reply::Alarm(mut answer) => {
+                let disk =
+                    self.node.disk_alarm().filter(|alarm| lists_space && !answer.alarms.contains(alarm));
+                answer.alarms.extend(disk);
                 self.complete(&mut answer.header);
                 Ok(Response::new(answer))
             }
@@ -40,7 +46,8 @@ impl Maintenance for Front {
         let by = self.caller(&request).await?;
         self.admit_now(&by, &[Need::User])?;
         let status = self.node.status().borrow().clone();
-        let errors = status_errors(status.leader_id, &self.node.alarms());
+        let mut errors = status_errors(status.leader_id, &self.node.alarms());
+        errors.extend(super::degraded::describe(&self.node));
         let size = self.space.size();
         let bytes = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         Ok(Response::new(StatusResponse {
@@ -66,7 +73,8 @@ impl Maintenance for Front {
     ) -> Result<Response<DefragmentResponse>, Status> {
         self.admit_root(&request).await?;
         let until = tokio::time::Instant::now() + DEFRAGMENT_PATIENCE;
-        while self.space.is_low() && tokio::time::Instant::now() < until {
+        while (self.space.is_low() || self.node.disk_alarm().is_some()) && tokio::time::Instant::now() < until
+        {
             tokio::time::sleep(DEFRAGMENT_POLL).await;
         }
         // Without a header, as etcd.

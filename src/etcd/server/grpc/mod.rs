@@ -7,6 +7,7 @@ mod answers;
 mod auth;
 mod cluster;
 pub(crate) mod deadline;
+mod degraded;
 mod election;
 mod health;
 mod kv;
@@ -323,16 +324,22 @@ impl Services {
     }
 
     async fn dispatch(&self, request: http::Request<Body>) -> http::Response<Body> {
-        let ending = &self.front.ending;
+        let (ending, node) = (&self.front.ending, &self.front.node);
         if waits_for_others(request.uri().path()) {
             return tokio::select! {
                 biased;
                 answer = self.ask(request) => answer,
                 () = ending.begun() => ending::stopped().into_http(),
+                // The call may have had an effect, unlike one that is refused as degraded.
+                _ = degraded::withdrawn(node.clone()) => refuse(EtcdError::Timeout).into_http(),
             };
         }
         let goes_on = goes_on(request.uri().path());
-        let answer = self.ask(request).await;
+        let follows_state = goes_on && degraded::is_refused(request.uri().path());
+        let mut answer = self.ask(request).await;
+        if follows_state {
+            answer = answer.map(|answers| degraded::cut(node, answers));
+        }
         if goes_on { answer.map(|answers| ending.cut(answers)) } else { answer }
     }
 
@@ -341,6 +348,10 @@ impl Services {
         let now = self.front.node.now();
         if now.is_learner && !serves_as_learner(path) {
             return Some(refuse(EtcdError::NotSupportedForLearner));
+        }
+        if now.health.is_withdrawn && degraded::is_refused(path) {
+            drop(now);
+            return Some(degraded::refusal(&self.front.node));
         }
         (now.leader_id == 0 && needs_leader(headers)).then(|| refuse(EtcdError::NoLeader))
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use proa_etcd_member::metrics::METRICS;
-use proa_etcd_member::node::Status;
+use proa_etcd_member::node::{DiskSpace, Fault, Health, Status};
 use proa_etcd_member::{CLUSTER_VERSION, PROTOCOL_VERSION};
 
 use super::text::{Text, label};
@@ -53,6 +53,7 @@ pub fn render(facts: &Facts) -> String {
     server(&mut text, facts);
     store(&mut text, facts);
     disk(&mut text);
+    storage_health(&mut text, facts.status.health);
     network(&mut text, facts.status.member_id);
     SERVICE.keys_over_http.render(&mut text);
     calls::render(&mut text, facts.detail);
@@ -104,6 +105,20 @@ fn server(text: &mut Text, facts: &Facts) {
     let cluster = CLUSTER_VERSION.rsplit_once('.').map_or(CLUSTER_VERSION, |(minor, _)| minor);
     let labels = label("cluster_version", cluster);
     text.begin("etcd_cluster_version", "gauge", "The version of the cluster.").value(&labels, 1);
+}
+
+fn storage_health(text: &mut Text, health: Health) {
+    text.begin("proa_store_degraded", "gauge", "Whether this member's storage has a fault, by cause.");
+    let causes = [
+        ("disk_full", Fault::DiskFull),
+        ("log_stalled", Fault::LogStalled),
+        ("database_stalled", Fault::ApplyStalled),
+    ];
+    for (cause, fault) in causes {
+        text.value(&label("cause", cause), u8::from(health.fault == Some(fault)));
+    }
+    let is_low = u8::from(health.space > DiskSpace::Ample);
+    text.gauge("proa_store_disk_space_low", "Whether this member's disk is nearly full.", is_low);
 }
 
 fn store(text: &mut Text, facts: &Facts) {

@@ -96,6 +96,7 @@ async fn run(settings: &Settings) -> io::Result<()> {
     }
     // The words of etcd's proxy: there are programs that wait for them.
     tracing::info!("started gRPC proxy at {} for {}", settings.get("listen-addr"), endpoints.join(","));
+    crate::watchdog::Watchdog::start();
     tell_systemd();
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

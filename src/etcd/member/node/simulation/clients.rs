@@ -334,7 +334,9 @@ impl World {
 fn written(reply: Result<proa_etcd_store::Reply, EtcdError>) -> Told {
     match reply {
         Err(EtcdError::Timeout | EtcdError::Stopped) => Told::Nothing,
-        Err(error @ (EtcdError::TooManyRequests | EtcdError::NoSpace)) => Told::NotDone(error),
+        Err(error @ (EtcdError::TooManyRequests | EtcdError::NoSpace | EtcdError::Degraded)) => {
+            Told::NotDone(error)
+        }
         reply => Told::Written(reply),
     }
 }
