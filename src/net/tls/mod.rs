@@ -3,16 +3,15 @@
 //! Files are read anew when they change, so that a certificate can be replaced
 //! below a running process.
 
-pub mod der;
 mod door;
 mod error;
 mod fresh;
 pub mod identities;
 mod keys;
 mod known;
-mod name;
 mod p521;
 mod pass;
+mod private_key;
 mod refusal;
 pub mod request_signature;
 mod roots;
@@ -40,11 +39,11 @@ use error::speaks_no_tls;
 pub use error::{TlsError, in_words, is_untrusted};
 pub use fresh::{Fresh, STALE_FOR};
 pub use keys::{identity, provider};
-pub use name::{common_name, organization};
 pub use pass::{Pass, read_keys};
 pub use roots::Roots;
 pub use signature::{verify_tls12, verify_tls13};
 pub use stream::{BlockingStream, Stream};
+pub use x509::{common_name, organization};
 
 /// Where Debian and most others keep the certificates that a system trusts.
 const SYSTEM_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -187,7 +186,7 @@ fn client_config(files: &TlsFiles) -> Result<Read, TlsError> {
     let builder = builder.dangerous();
     if let Some(pass) = &files.pass {
         let opened = pass.open()?;
-        let trusted = trust::Trusted::new(opened.roots, provider)?;
+        let trusted = trust::Trusted::new(opened.roots, provider)?.of_pass(pass);
         let builder = builder.with_custom_certificate_verifier(Arc::new(trusted));
         let mut config = builder.with_client_cert_resolver(opened.identity);
         config.alpn_protocols.clone_from(&files.protocols);
@@ -242,8 +241,15 @@ fn system_roots() -> Result<Roots, TlsError> {
     Roots::read_usable(&path).map_err(|_| TlsError::NoRoots { path })
 }
 
+/// Reads a PEM file, which Windows may have saved as UTF-16 or with a byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
+    let bytes = std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
+    Ok(pem_text(&bytes))
+}
+
+/// Files that were concatenated have a byte order mark at each joint.
+fn pem_text(bytes: &[u8]) -> Vec<u8> {
+    proa_base::text::decode_any(bytes).replace('\u{feff}', "").into_bytes()
 }
 
 #[cfg(test)]
@@ -267,6 +273,28 @@ mod tests {
             assert_eq!(name.to_str(), want, "{authority}");
         }
         assert!(ClientTls::new(files).unwrap().name_of("a b:1").is_err());
+    }
+
+    #[test]
+    fn an_identity_is_read_however_it_was_saved() {
+        let authority = proa_key::Authority::new(&proa_key::ClusterKey::from_random([1; 16]));
+        let made = authority.program("10.0.0.1:2379");
+        let marked = format!("\u{feff}{}", made.pem.replace('\n', "\r\n"));
+        let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        let rows = [
+            ("UTF-8 with a BOM", marked.clone().into_bytes()),
+            ("concatenated", marked.replace("\n-----BEGIN", "\n\u{feff}-----BEGIN").into_bytes()),
+            ("UTF-16LE", wide(u16::to_le_bytes)),
+            ("UTF-16BE", wide(u16::to_be_bytes)),
+        ];
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("identity");
+        for (name, bytes) in rows {
+            std::fs::write(&path, bytes).unwrap();
+            let chain: Vec<Vec<u8>> = certificates(&path).unwrap().iter().map(|der| der.to_vec()).collect();
+            assert_eq!(chain, made.chain, "{name}");
+            ClientTls::new(Pass::Person(path.clone()).into()).expect(name);
+        }
     }
 
     #[test]

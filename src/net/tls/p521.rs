@@ -11,8 +11,9 @@ use rustls::pki_types::{
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
+use x509_parser::oid_registry::OID_NIST_EC_P521;
 
-use super::der::{INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, take_tagged};
+use super::private_key::PrivateKey;
 
 /// Bytes of a number on the curve.
 const NUMBER_BYTES: usize = 66;
@@ -79,25 +80,9 @@ impl std::fmt::Debug for Key {
 impl Key {
     /// Reads a key in PKCS#8 or SEC1; `None` if it is another one.
     pub(super) fn read(key: &PrivateKeyDer<'_>) -> Option<Self> {
-        let mut inside = key.secret_der();
-        if let PrivateKeyDer::Pkcs8(_) = key {
-            // Source: RFC 5958, section 2.
-            let mut outer = take_tagged(&mut inside, SEQUENCE)?;
-            let _version = take_tagged(&mut outer, INTEGER)?;
-            if take_tagged(&mut outer, SEQUENCE)? != alg_id::ECDSA_P521.as_ref() {
-                return None;
-            }
-            inside = take_tagged(&mut outer, OCTET_STRING)?;
-        }
-        // Source: RFC 5915, section 3.
-        let mut inside = take_tagged(&mut inside, SEQUENCE)?;
-        let _version = take_tagged(&mut inside, INTEGER)?;
-        let secret = take_tagged(&mut inside, OCTET_STRING)?;
-        if let PrivateKeyDer::Sec1(_) = key {
-            let curve = take_tagged(&mut take_tagged(&mut inside, 0xa0)?, OBJECT_IDENTIFIER)?;
-            if !alg_id::ECDSA_P521.as_ref().ends_with(curve) {
-                return None;
-            }
+        let PrivateKey::Elliptic { curve, secret } = PrivateKey::of(key)? else { return None };
+        if curve != OID_NIST_EC_P521.as_bytes() {
+            return None;
         }
         let key = p521::ecdsa::SigningKey::from_slice(&padded(secret)?).ok()?;
         Some(Self(Arc::new(key)))

@@ -1,22 +1,22 @@
 //! Why certificates and keys are refused that others take, and what would be right.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{CertificateError, Error, OtherError};
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::SubjectPublicKeyInfo;
 
-use super::der::{INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, take_tagged};
+use super::private_key::PrivateKey;
 use super::x509::Certificate;
 
 /// Shortest and longest RSA key that we sign with, in bits; others' may have twice as many.
 /// Source: ring's `RsaKeyPair`.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=4096;
-/// Tag of the curve in a SEC1 key. Source: RFC 5915, section 3.
-const CURVE: u8 = 0xa0;
 
 /// Object identifiers. Source: RFC 3279, 5480, 8410 and SEC 2.
-const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 const ELLIPTIC: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
 #[rustfmt::skip]
 const NAMES: [(&[u8], &str); 9] = [
@@ -44,6 +44,10 @@ pub enum Refusal {
     Key(Kind),
     /// A CA's key that is not taken.
     CaKey(Kind),
+    /// A server of another cluster key than the identity in this file.
+    OtherKeyThanIdentity(PathBuf),
+    /// A server of another cluster key than this machine's.
+    OtherKeyThanMachine,
 }
 
 impl Refusal {
@@ -59,7 +63,7 @@ impl Refusal {
 
     /// That of the key, if it is not taken.
     fn kind_of(certificate: &Certificate<'_>) -> Option<Kind> {
-        let kind = Kind::of_public(certificate.key)?;
+        let kind = Kind::of_public(certificate.key_info())?;
         let most = RSA_BITS.end() * 2;
         let is_taken = match &kind {
             Kind::Rsa(bits) => (*RSA_BITS.start()..=most).contains(bits),
@@ -79,6 +83,16 @@ impl fmt::Display for Refusal {
             Self::NoHost => f.write_str(
                 "the certificate is of version 1 and names no host; `openssl x509 -req -extfile FILE` \
                  makes one of version 3, with subjectAltName=DNS:HOST in that file",
+            ),
+            Self::OtherKeyThanIdentity(path) => write!(
+                f,
+                "the server uses another cluster key than the identity {}: the file was issued under an old \
+                 key or for another cluster; create a new one with `proa-key person` on a machine",
+                path.display()
+            ),
+            Self::OtherKeyThanMachine => f.write_str(
+                "the server uses a cluster key that this machine does not trust; compare `proa-key status` \
+                 on both machines",
             ),
             Self::Key(kind) => write!(f, "the certificate's key is {kind}; {}", right()),
             Self::CaKey(kind) => write!(f, "the key of the certificate's CA is {kind}; {}", right()),
@@ -138,42 +152,23 @@ impl Kind {
     }
 
     /// That of a `SubjectPublicKeyInfo`.
-    fn of_public(mut key: &[u8]) -> Option<Self> {
-        let mut key = take_tagged(&mut key, SEQUENCE)?;
-        let mut algorithm = take_tagged(&mut key, SEQUENCE)?;
-        let bits = take_tagged(&mut key, super::der::BIT_STRING)?;
-        Self::of(&mut algorithm, || rsa_bits(bits.get(1..)?))
+    fn of_public(key: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
+        if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
+            return bits(rsa.modulus).map(Self::Rsa);
+        }
+        Some(match key.algorithm.algorithm.as_bytes() {
+            // A curve may also be written out, which nobody takes.
+            ELLIPTIC => Self::named(key.algorithm.parameters.as_ref()?.data),
+            other => Self::named(other),
+        })
     }
 
     /// That of a private key in any of its forms.
     fn of_private(key: &PrivateKeyDer<'_>) -> Option<Self> {
-        let mut inside = take_tagged(&mut key.secret_der(), SEQUENCE)?;
-        let _version = take_tagged(&mut inside, INTEGER)?;
-        match key {
-            PrivateKeyDer::Pkcs1(_) => size(inside).map(Self::Rsa),
-            PrivateKeyDer::Sec1(_) => {
-                let _secret = take_tagged(&mut inside, OCTET_STRING)?;
-                Some(Self::named(take_tagged(&mut take_tagged(&mut inside, CURVE)?, OBJECT_IDENTIFIER)?))
-            }
-            PrivateKeyDer::Pkcs8(_) => {
-                let mut algorithm = take_tagged(&mut inside, SEQUENCE)?;
-                let mut secret = take_tagged(&mut inside, OCTET_STRING)?;
-                Self::of(&mut algorithm, || {
-                    let mut secret = take_tagged(&mut secret, SEQUENCE)?;
-                    let _version = take_tagged(&mut secret, INTEGER)?;
-                    size(secret)
-                })
-            }
-            _ => None,
-        }
-    }
-
-    fn of(algorithm: &mut &[u8], rsa: impl FnOnce() -> Option<usize>) -> Option<Self> {
-        match take_tagged(algorithm, OBJECT_IDENTIFIER)? {
-            RSA => rsa().map(Self::Rsa),
-            // A curve may also be written out, which nobody takes.
-            ELLIPTIC => Some(take_tagged(algorithm, OBJECT_IDENTIFIER).map_or(Self::OtherCurve, Self::named)),
-            other => Some(Self::named(other)),
+        match PrivateKey::of(key)? {
+            PrivateKey::Rsa { modulus } => bits(modulus).map(Self::Rsa),
+            PrivateKey::Elliptic { curve, .. } => Some(Self::named(curve)),
+            PrivateKey::Other { algorithm } => Some(Self::named(algorithm)),
         }
     }
 
@@ -183,14 +178,8 @@ impl Kind {
     }
 }
 
-/// Source: RFC 8017, appendix A.1.1.
-fn rsa_bits(mut key: &[u8]) -> Option<usize> {
-    size(take_tagged(&mut key, SEQUENCE)?)
-}
-
-/// Bits of the number that comes first.
-fn size(mut numbers: &[u8]) -> Option<usize> {
-    let number = take_tagged(&mut numbers, INTEGER)?;
+/// The length of a big-endian number in bits.
+fn bits(number: &[u8]) -> Option<usize> {
     let number = &number[number.iter().take_while(|byte| **byte == 0).count()..];
     Some(number.len() * 8 - number.first()?.leading_zeros() as usize)
 }

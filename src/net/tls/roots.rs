@@ -11,7 +11,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error, OtherError, RootCertStore};
 
 use super::refusal::Refusal;
@@ -117,18 +117,12 @@ impl Roots {
     /// Whether one of the trusted CAs has signed a certificate itself.
     fn have_signed(&self, certificate: &Certificate<'_>) -> Result<(), Error> {
         let known = provider().signature_verification_algorithms.all;
-        let fitting = known.iter().filter(|one| one.signature_alg_id().as_ref() == certificate.algorithm);
         for ca in self.certificates.iter().filter_map(|ca| Certificate::of(ca)) {
             // One that may sign for some names only may not sign what has none to compare.
-            if ca.subject != certificate.issuer || ca.is_constrained() {
-                continue;
-            }
-            let key = ca.public_key();
-            let Ok(key) = webpki::RawPublicKeyEntity::try_from(&key) else { continue };
-            let has_signed = |one: &&dyn SignatureVerificationAlgorithm| {
-                key.verify_signature(*one, certificate.signed, certificate.signature).is_ok()
-            };
-            if fitting.clone().any(has_signed) {
+            if ca.subject == certificate.issuer
+                && !ca.is_constrained()
+                && certificate.is_signed_by(&ca, known)
+            {
                 return Ok(());
             }
         }

@@ -2,29 +2,42 @@
 
 use std::sync::Arc;
 
+use proa_key::Role;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
+use super::refusal::Refusal;
 use super::roots::Roots;
 use super::x509::Purpose;
-use super::{TlsError, provider, verify_tls12, verify_tls13};
+use super::{Pass, TlsError, organization, provider, verify_tls12, verify_tls13};
 
 /// Takes what trusted CAs have signed, and their own certificates.
 #[derive(Debug)]
 pub(super) struct Trusted {
     inner: Arc<WebPkiServerVerifier>,
     roots: Roots,
+    /// Replaces `UnknownIssuer` for a server of another cluster key.
+    other_key: Option<Refusal>,
 }
 
 impl Trusted {
     pub(super) fn new(roots: Roots, provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let builder = WebPkiServerVerifier::builder_with_provider(roots.anchors(), provider);
         let inner = builder.build().map_err(|error| TlsError::Setting(format!("tls: {error}")))?;
-        Ok(Self { inner, roots })
+        Ok(Self { inner, roots, other_key: None })
+    }
+
+    /// The same verifier for roots that come from `pass`.
+    pub(super) fn of_pass(self, pass: &Pass) -> Self {
+        let other_key = match pass {
+            Pass::Person(path) => Refusal::OtherKeyThanIdentity(path.clone()),
+            Pass::Machine(_) | Pass::Programs(..) => Refusal::OtherKeyThanMachine,
+        };
+        Self { other_key: Some(other_key), ..self }
     }
 }
 
@@ -41,6 +54,12 @@ impl ServerCertVerifier for Trusted {
             Ok(verified) => return Ok(verified),
             Err(refusal) => refusal,
         };
+        if let (Error::InvalidCertificate(CertificateError::UnknownIssuer), Some(other_key)) =
+            (&refusal, &self.other_key)
+            && organization(shown).is_some_and(|role| role == Role::Machine.as_str())
+        {
+            return Err(other_key.clone().into());
+        }
         self.roots.reconsider(refusal, shown, Purpose::Server, now)?;
         // The library had not come so far.
         verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;

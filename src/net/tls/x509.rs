@@ -1,261 +1,224 @@
-//! What a certificate says, as far as the library does not tell.
+//! The fields of an X.509 certificate that rustls does not expose, parsed by `x509-parser`.
 
-use proa_base::utc::days;
-use rustls::pki_types::SubjectPublicKeyInfoDer;
-
-use super::der::{
-    BIT_STRING, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, take, take_tagged, take_whole,
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
+use x509_parser::asn1_rs::{Any, FromDer as _, Oid, Tag};
+use x509_parser::certificate::{X509Certificate, X509CertificateParser};
+use x509_parser::extensions::ExtendedKeyUsage;
+use x509_parser::nom::Parser as _;
+use x509_parser::oid_registry::{
+    OID_X509_COMMON_NAME, OID_X509_EXT_EXTENDED_KEY_USAGE, OID_X509_EXT_NAME_CONSTRAINTS,
+    OID_X509_ORGANIZATION_NAME,
 };
+use x509_parser::x509::{SubjectPublicKeyInfo, X509Name};
 
-/// Tags. Source: RFC 5280, section 4.1, and X.690.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const BOOLEAN: u8 = 0x01;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-
-/// 2.5.29.30. Source: RFC 5280, section 4.2.1.10.
-const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x1e];
-/// 2.5.29.37. Source: RFC 5280, section 4.2.1.12, as the next three.
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
-/// 2.5.29.37.0.
-const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
-/// 1.3.6.1.5.5.7.3.1.
-const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
-/// 1.3.6.1.5.5.7.3.2.
-const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
-
-/// What a certificate is shown for.
+/// The purpose for which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// By who is dialed.
+    /// Server authentication.
     Server,
-    /// By who dials.
+    /// Client authentication.
     Client,
 }
 
-/// A certificate, taken apart. Names and numbers are without their headers.
-#[derive(Debug, PartialEq, Eq)]
+/// A parsed certificate. Parsing does not verify it.
+#[derive(Debug)]
 pub struct Certificate<'a> {
-    /// 1, 2 or 3; extensions came with the third.
-    pub version: u8,
-    /// What the signature is about.
-    pub signed: &'a [u8],
-    /// How it was signed.
-    pub algorithm: &'a [u8],
-    /// The signature.
-    pub signature: &'a [u8],
-    /// The number that its CA gave it.
+    /// 1, 2 or 3; only version 3 has extensions.
+    pub version: u32,
+    /// The serial number, without its DER header.
     pub serial: &'a [u8],
-    /// The name of its CA.
+    /// The issuer's distinguished name, without its DER header.
     pub issuer: &'a [u8],
-    /// The name of its owner.
+    /// The subject's distinguished name, without its DER header.
     pub subject: &'a [u8],
-    /// The owner's key, with its header.
-    pub key: &'a [u8],
-    /// Seconds since 1970, as the next.
+    /// The first second of validity, in seconds since 1970.
     pub not_before_s: i64,
-    /// It is good in this second, too.
+    /// The last second of validity, in seconds since 1970.
     pub not_after_s: i64,
-    /// What is in its extensions.
-    extensions: &'a [u8],
+    parsed: X509Certificate<'a>,
 }
 
 impl<'a> Certificate<'a> {
-    /// Source: RFC 5280, section 4.1. `None` for what is no certificate.
-    pub fn of(mut certificate: &'a [u8]) -> Option<Self> {
-        let mut certificate = take_tagged(&mut certificate, SEQUENCE)?;
-        let signed = take_whole(&mut certificate)?;
-        let algorithm = take_tagged(&mut certificate, SEQUENCE)?;
-        // The first byte counts the bits at the end that are none of it.
-        let (0, signature) = take_tagged(&mut certificate, BIT_STRING)?.split_first()? else { return None };
-        let mut rest = take_tagged(&mut &*signed, SEQUENCE)?;
-        // The first version is not written.
-        let version = match take_tagged(&mut rest, VERSION) {
-            None => 1,
-            Some(mut number) => take_tagged(&mut number, INTEGER)?.first()?.checked_add(1)?,
-        };
-        let serial = take_tagged(&mut rest, INTEGER)?;
-        if take_tagged(&mut rest, SEQUENCE)? != algorithm {
+    /// Parses a DER certificate; `None` if it is malformed.
+    pub fn of(der: &'a [u8]) -> Option<Self> {
+        // The input may come from an unauthenticated peer: parse only the extensions that are used.
+        let (_, parsed) = X509CertificateParser::new().with_deep_parse_extensions(false).parse(der).ok()?;
+        let body = &parsed.tbs_certificate;
+        if body.signature != parsed.signature_algorithm {
             return None;
         }
-        let issuer = take_tagged(&mut rest, SEQUENCE)?;
-        let mut validity = take_tagged(&mut rest, SEQUENCE)?;
-        let not_before_s = take_time(&mut validity)?;
-        let not_after_s = take_time(&mut validity)?;
-        let subject = take_tagged(&mut rest, SEQUENCE)?;
-        let key = take_whole(&mut rest)?;
-        let mut extensions: &[u8] = &[];
-        // Two unique identifiers may stand before the extensions.
-        while !rest.is_empty() {
-            let (tag, mut value) = take(&mut rest)?;
-            if tag == EXTENSIONS {
-                extensions = take_tagged(&mut value, SEQUENCE)?;
-            }
-        }
-        let found = Self {
-            version,
-            signed,
-            algorithm,
-            signature,
-            serial,
-            issuer,
-            subject,
-            key,
-            not_before_s,
-            not_after_s,
-            extensions,
-        };
-        found.extension(&[]).map(|_| found)
+        let content = |name: &X509Name<'a>| Any::from_der(name.as_raw()).ok().map(|(_, name)| name.data);
+        Some(Self {
+            version: body.version.0.checked_add(1)?,
+            serial: body.raw_serial(),
+            issuer: content(&body.issuer)?,
+            subject: content(&body.subject)?,
+            not_before_s: body.validity.not_before.timestamp(),
+            not_after_s: body.validity.not_after.timestamp(),
+            parsed,
+        })
     }
 
-    /// The owner's key as the library takes it.
+    /// The subject's public key, in the form that rustls uses.
     pub fn public_key(&self) -> SubjectPublicKeyInfoDer<'a> {
-        self.key.into()
+        self.key_info().raw.into()
     }
 
-    /// Whether it may be shown for this.
+    pub(super) fn key_info(&self) -> &SubjectPublicKeyInfo<'a> {
+        &self.parsed.tbs_certificate.subject_pki
+    }
+
+    /// The subject's common name, unless it is empty. Of several the last counts, as in Go.
+    pub fn common_name(&self) -> Option<String> {
+        attribute(self.parsed.subject(), &OID_X509_COMMON_NAME).filter(|name| !name.is_empty())
+    }
+
+    /// The subject's organization.
+    pub fn organization(&self) -> Option<String> {
+        attribute(self.parsed.subject(), &OID_X509_ORGANIZATION_NAME)
+    }
+
+    /// Whether its extended key usage allows this purpose.
     pub fn serves(&self, purpose: Purpose) -> bool {
-        let wanted = match purpose {
-            Purpose::Server => SERVER_AUTH,
-            Purpose::Client => CLIENT_AUTH,
+        let Ok(extension) = self.parsed.get_extension_unique(&OID_X509_EXT_EXTENDED_KEY_USAGE) else {
+            return false;
         };
-        let Some(mut value) = self.extension(EXTENDED_KEY_USAGE).flatten() else { return true };
-        let mut purposes = take_tagged(&mut value, SEQUENCE).unwrap_or_default();
-        while let Some(one) = take_tagged(&mut purposes, OBJECT_IDENTIFIER) {
-            if one == wanted || one == ANY_PURPOSE {
-                return true;
-            }
-        }
-        false
+        extension.is_none_or(|extension| {
+            ExtendedKeyUsage::from_der(extension.value).is_ok_and(|(_, usage)| match purpose {
+                Purpose::Server => usage.any || usage.server_auth,
+                Purpose::Client => usage.any || usage.client_auth,
+            })
+        })
     }
 
-    /// Whether a CA may sign for some names only.
+    /// Whether it has name constraints.
     pub fn is_constrained(&self) -> bool {
-        self.extension(NAME_CONSTRAINTS).flatten().is_some()
+        self.parsed.iter_extensions().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)
     }
 
-    /// The value of an extension, if it is there; nothing at all if they cannot be read.
-    fn extension(&self, wanted: &[u8]) -> Option<Option<&'a [u8]>> {
-        let mut extensions = self.extensions;
-        let mut found = None;
-        while !extensions.is_empty() {
-            let mut extension = take_tagged(&mut extensions, SEQUENCE)?;
-            let kind = take_tagged(&mut extension, OBJECT_IDENTIFIER)?;
-            let _is_critical = take_tagged(&mut extension, BOOLEAN);
-            let value = take_tagged(&mut extension, OCTET_STRING)?;
-            if kind == wanted {
-                found = Some(value);
-            }
-        }
-        Some(found)
+    /// Whether the key of `ca` has signed it, with one of these algorithms.
+    pub(super) fn is_signed_by(&self, ca: &Self, algorithms: &[&dyn SignatureVerificationAlgorithm]) -> bool {
+        let key = ca.public_key();
+        let Ok(key) = webpki::RawPublicKeyEntity::try_from(&key) else { return false };
+        let X509Certificate { tbs_certificate, signature_algorithm, signature_value, .. } = &self.parsed;
+        algorithms.iter().any(|algorithm| {
+            let id = algorithm.signature_alg_id();
+            Oid::from_der(id.as_ref()).is_ok_and(|(_, oid)| oid == signature_algorithm.algorithm)
+                && key.verify_signature(*algorithm, tbs_certificate.as_ref(), &signature_value.data).is_ok()
+        })
     }
 }
 
-/// Seconds since 1970, which may be before. Source: RFC 5280, section 4.1.2.5:
-/// years have two digits from 1950 to 2049, and four in the other form.
-fn take_time(input: &mut &[u8]) -> Option<i64> {
-    let (tag, text) = take(input)?;
-    let text = text.strip_suffix(b"Z").filter(|text| text.iter().all(u8::is_ascii_digit))?;
-    let number = |digits: &[u8]| digits.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
-    let (year, rest) = match (tag, text.len()) {
-        (UTC_TIME, 12) => {
-            let year = number(&text[..2]);
-            (if year < 50 { 2000 + year } else { 1900 + year }, &text[2..])
+/// The last attribute of this kind in a distinguished name.
+fn attribute(name: &X509Name<'_>, kind: &Oid<'_>) -> Option<String> {
+    let value = name.iter_attributes().filter(|attribute| attribute.attr_type() == kind).last()?.attr_value();
+    match value.tag() {
+        Tag::Utf8String | Tag::PrintableString | Tag::TeletexString | Tag::Ia5String => {
+            String::from_utf8(value.data.to_vec()).ok()
         }
-        (GENERALIZED_TIME, 14) => (number(&text[..4]), &text[4..]),
-        _ => return None,
-    };
-    let [month, day, hour, minute, second] = [0, 2, 4, 6, 8].map(|at| number(&rest[at..at + 2]));
-    let is_one =
-        (1..=12).contains(&month) && (1..=31).contains(&day) && hour < 24 && minute < 60 && second < 60;
-    is_one.then(|| days(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second)
+        Tag::BmpString => value.as_bmpstring().ok().map(|text| text.string()),
+        _ => None,
+    }
+}
+
+/// The common name in a verified certificate; see [`Certificate::common_name`].
+pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    Certificate::of(certificate)?.common_name()
+}
+
+/// The organization in a verified certificate.
+pub fn organization(certificate: &CertificateDer<'_>) -> Option<String> {
+    Certificate::of(certificate)?.organization()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
+    use proptest::prelude::*;
+    use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, CodeSigning, ServerAuth};
+    use rcgen::{CertificateParams, DistinguishedName, DnType, DnValue, KeyPair, date_time_ymd};
+
     use super::*;
 
-    fn value(tag: u8, content: &[u8]) -> Vec<u8> {
-        [&[tag, u8::try_from(content.len()).unwrap()], content].concat()
-    }
-
-    /// A certificate as far as it is looked at.
-    fn certificate(from: &[u8], until: &[u8], extensions: &[u8]) -> Vec<u8> {
-        let validity = [value(UTC_TIME, from), value(GENERALIZED_TIME, until)].concat();
-        let nothing = value(SEQUENCE, &[]);
-        let body = [
-            value(VERSION, &value(INTEGER, &[2])),
-            value(INTEGER, &[7]),
-            nothing.clone(),
-            nothing.clone(),
-            value(SEQUENCE, &validity),
-            nothing.clone(),
-            nothing,
-            value(EXTENSIONS, &value(SEQUENCE, extensions)),
-        ];
-        let signature = value(BIT_STRING, &[0, 1, 2, 3]);
-        value(SEQUENCE, &[value(SEQUENCE, &body.concat()), value(SEQUENCE, &[]), signature].concat())
-    }
-
-    fn usage(purposes: &[&[u8]], is_critical: bool) -> Vec<u8> {
-        let purposes: Vec<u8> =
-            purposes.iter().flat_map(|purpose| value(OBJECT_IDENTIFIER, purpose)).collect();
-        let critical = if is_critical { value(BOOLEAN, &[0xff]) } else { Vec::new() };
-        let content = value(OCTET_STRING, &value(SEQUENCE, &purposes));
-        value(SEQUENCE, &[value(OBJECT_IDENTIFIER, EXTENDED_KEY_USAGE), critical, content].concat())
+    fn certificate(change: impl FnOnce(&mut CertificateParams)) -> Vec<u8> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        change(&mut params);
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
     }
 
     #[test]
-    fn times_are_read_in_both_forms() {
-        #[rustfmt::skip]
-        let rows: [(u8, &[u8], Option<i64>); 9] = [
-            (UTC_TIME,         b"700101000000Z",     Some(0)),
-            (UTC_TIME,         b"000229123456Z",     Some(951_827_696)),
-            (UTC_TIME,         b"491231235959Z",     Some(2_524_607_999)),
-            (UTC_TIME,         b"500101000000Z",     Some(-631_152_000)),
-            (GENERALIZED_TIME, b"20500101000000Z",   Some(2_524_608_000)),
-            (GENERALIZED_TIME, b"99991231235959Z",   Some(253_402_300_799)),
-            (GENERALIZED_TIME, b"500101000000Z",     None),
-            (UTC_TIME,         b"001301000000Z",     None),
-            (UTC_TIME,         b"0001010000+00Z",    None),
+    fn validity_is_read_in_both_time_formats() {
+        let rows = [
+            (1950, -631_152_000),
+            (1970, 0),
+            (2049, 2_493_072_000),
+            (2050, 2_524_608_000),
+            (9999, 253_370_764_800),
         ];
-        for (tag, text, want) in rows {
-            let bytes = value(tag, text);
-            assert_eq!(take_time(&mut &bytes[..]), want, "{}", String::from_utf8_lossy(text));
+        for (year, want) in rows {
+            let der = certificate(|params| params.not_after = date_time_ymd(year, 1, 1));
+            assert_eq!(Certificate::of(&der).unwrap().not_after_s, want, "{year}");
         }
     }
 
     #[test]
-    fn what_a_certificate_is_for_is_read() {
-        let other = value(
-            SEQUENCE,
-            &[value(OBJECT_IDENTIFIER, &[0x55, 0x1d, 0x11]), value(OCTET_STRING, b"")].concat(),
-        );
-        let both = [other.clone(), usage(&[SERVER_AUTH, CLIENT_AUTH], true)].concat();
-        let none: &[&[u8]] = &[];
-        // Extensions; whether it serves a server, a client.
+    fn the_extended_key_usage_limits_the_purposes() {
         #[rustfmt::skip]
         let rows = [
-            ("says nothing",  other,                          true,  true),
-            ("server",        usage(&[SERVER_AUTH], false),   true,  false),
-            ("client",        usage(&[CLIENT_AUTH], true),    false, true),
-            ("both",          both,                           true,  true),
-            ("any",           usage(&[ANY_PURPOSE], false),   true,  true),
-            ("nothing",       usage(none, false),             false, false),
+            (vec![],                       true,  true),
+            (vec![ServerAuth],             true,  false),
+            (vec![ClientAuth],             false, true),
+            (vec![ServerAuth, ClientAuth], true,  true),
+            (vec![Any],                    true,  true),
+            (vec![CodeSigning],            false, false),
         ];
-        for (name, extensions, server, client) in rows {
-            let bytes = certificate(b"700101000000Z", b"20500101000000Z", &extensions);
-            let facts = Certificate::of(&bytes).unwrap();
-            assert_eq!((facts.not_before_s, facts.not_after_s), (0, 2_524_608_000), "{name}");
+        for (usages, server, client) in rows {
+            let der = certificate(|params| params.extended_key_usages.clone_from(&usages));
+            let parsed = Certificate::of(&der).unwrap();
             assert_eq!(
-                (facts.serves(Purpose::Server), facts.serves(Purpose::Client)),
+                (parsed.serves(Purpose::Server), parsed.serves(Purpose::Client)),
                 (server, client),
-                "{name}"
+                "{usages:?}"
             );
-            for end in 0..bytes.len() {
-                assert_eq!(Certificate::of(&bytes[..end]), None, "{name}, cut at {end}");
+        }
+    }
+
+    #[test]
+    fn the_last_common_name_counts() {
+        let second = DnType::CustomDnType(vec![2, 5, 4, 3]);
+        let (name, wide) = (DnType::CommonName, DnValue::BmpString("zoë".try_into().unwrap()));
+        #[rustfmt::skip]
+        let rows = [
+            (vec![(DnType::OrganizationName, "etcd".into())],             None),
+            (vec![(name.clone(), "".into())],                             None),
+            (vec![(name.clone(), "alice".into())],                        Some("alice")),
+            (vec![(name.clone(), "alice".into()), (second, "bob".into())], Some("bob")),
+            (vec![(name, wide)],                                          Some("zoë")),
+        ];
+        for (attributes, want) in rows {
+            let der = certificate(|params| {
+                attributes
+                    .iter()
+                    .cloned()
+                    .for_each(|(kind, value)| params.distinguished_name.push(kind, value));
+            });
+            assert_eq!(Certificate::of(&der).unwrap().common_name().as_deref(), want, "{attributes:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_certificate_never_panics(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+            let mut der = certificate(|params| {
+                params.distinguished_name.push(DnType::CommonName, "alice");
+                params.extended_key_usages = vec![ClientAuth];
+            });
+            let at = at.index(der.len());
+            prop_assert!(Certificate::of(&der[..at]).is_none());
+            der[at] = byte;
+            if let Some(parsed) = Certificate::of(&der) {
+                let _ = (parsed.common_name(), parsed.serves(Purpose::Client));
             }
         }
     }

@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::tls::x509::{Certificate, Purpose};
-use crate::tls::{Roots, TlsError, common_name, provider, verify_tls12, verify_tls13};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -14,6 +12,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::ServerRules;
+use crate::tls::x509::{Certificate, Purpose};
+use crate::tls::{Roots, TlsError, common_name, pem_text, provider, verify_tls12, verify_tls13};
 
 /// The verifier of clients' certificates under `rules`.
 pub(super) fn clients(
@@ -45,7 +45,7 @@ fn revocations(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>
     let bytes = std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
     let bad =
         || TlsError::Content { path: path.to_owned(), want: "a certificate revocation list (X.509 v2)" };
-    let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
+    let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&pem_text(&bytes)).collect();
     let mut found = found.map_err(|_| bad())?;
     if found.is_empty() {
         found.push(bytes.into());
