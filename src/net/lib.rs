@@ -4,6 +4,7 @@ mod dial;
 pub mod host;
 pub mod listener;
 mod names;
+pub mod reject;
 mod socket;
 pub mod srv;
 mod stagger;

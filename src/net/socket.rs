@@ -67,6 +67,15 @@ impl Socket {
         here.is_loopback() || here == there
     }
 
+    /// Whether a read would not wait.
+    pub(crate) fn has_input(&self) -> bool {
+        let socket = match self {
+            Self::Tcp(stream) => SockRef::from(stream),
+            Self::Unix(stream) => SockRef::from(stream),
+        };
+        socket.peek(&mut [MaybeUninit::new(0)]).is_ok()
+    }
+
     /// The first byte that comes, which stays to be read; `None` when none will.
     ///
     /// # Errors

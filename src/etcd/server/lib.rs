@@ -28,7 +28,6 @@ mod logging;
 pub mod metrics;
 pub mod overhear;
 mod place;
-mod prompt;
 pub mod proxy;
 pub mod relay;
 mod run;

@@ -1,171 +1,140 @@
 //! The client port: gRPC and plain HTTP over one listener.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::error::Error;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{Request, Response, header};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::service::Service;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use proa_net::Socket;
-use proa_net::listener::Listener;
+use proa_net::listener::http::{Connection, drive};
+use proa_net::listener::{Activity, FirstRequestTimeout, Limits, Listener, Server, Ticket};
+use proa_net::tls::Stream;
 use proa_net::tls::server::{Caller, ClientName, ServerTls};
-use proa_net::tls::{Stream, until_out};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
 use tonic::body::Body;
 
 use crate::authority::Filtered;
 use crate::grpc::{Front, Services};
 use crate::header_timer::HeaderTimer;
 use crate::joining::Joining;
-use crate::prompt::{Begun, Prompt};
 use crate::together::{Arrived, Together};
 
-/// Connections at a time; each takes a descriptor and some 10 KiB.
-pub(crate) const MAX_CONNECTIONS: u32 = 8192;
+/// Connections of clients; each takes a descriptor and some 10 KiB.
+pub(crate) const CLIENT_LIMITS: Limits = Limits::of(8192);
 /// The same for a port of metrics: a handful of programs ask there.
-const MAX_METRICS_CONNECTIONS: usize = 64;
+pub(crate) const METRICS_LIMITS: Limits = Limits::of(128);
 /// Requests at a time on one connection, whatever `--max-concurrent-streams` says.
 /// etcd's default is no limit; a client that keeps one connection for everything
 /// must not meet this one.
-pub(crate) const MAX_STREAMS: u32 = 100_000;
-/// How long a client may take from one HTTP/1 request to the next, its header
-/// included; the first has the deadline of [`Prompt`].
-pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// A silent client is asked whether it is there. Go's clients allow a ping at
-/// most every ten seconds while idle.
-const PING_INTERVAL: Duration = Duration::from_secs(60);
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// For the requests under way of who may not stay, such as a machine that still shows the
-/// key of before.
-const GOODBYE: Duration = Duration::from_secs(1);
-/// For those who are connecting while the member ends: a packet's way there and back.
-const LAST_CALL: Duration = Duration::from_millis(50);
-/// For the first request of who has just connected then. Nobody can be told to go
-/// elsewhere before it.
-const FIRST_REQUEST: Duration = Duration::from_millis(250);
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// When descriptors run out, accepting again at once would only burn time.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const MAX_STREAMS: u32 = 100_000;
+/// Idle timeout of HTTP/1, from one response to the end of the next request's header.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+
+/// The settings of HTTP/2 connections.
+#[derive(Clone, Copy, Debug)]
+pub struct Http2 {
+    /// `--max-concurrent-streams`.
+    pub streams: u32,
+    /// The interval of keep-alive pings to a silent client.
+    pub ping_every: Option<Duration>,
+    /// How long a client has to answer a ping.
+    pub ping_timeout: Duration,
+    /// A connection without any stream for this long is closed gracefully; gRPC clients reconnect
+    /// with their next request.
+    pub idle_timeout: Duration,
+}
+
+impl Default for Http2 {
+    fn default() -> Self {
+        Self {
+            streams: MAX_STREAMS,
+            // Go's clients allow a ping at most every ten seconds while idle.
+            ping_every: Some(Duration::from_secs(60)),
+            ping_timeout: Duration::from_secs(20),
+            idle_timeout: Duration::from_secs(600),
+        }
+    }
+}
 
 /// Serves clients, with TLS if it is given, until the member ends; then until
 /// the last connection has ended.
-pub async fn serve(mut listener: Listener, tls: Option<Arc<ServerTls>>, front: Arc<Front>) {
+pub async fn serve(listener: Listener, tls: Option<Arc<ServerTls>>, front: Arc<Front>) {
     let services = Arc::new(Services::new(&front));
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS as usize));
-    tokio::select! {
-        never = accept(&listener, &places, tls.as_ref(), &services, &front) => match never {},
-        () = front.ending.begun() => {}
-    }
-    // Who has connected may have sent a request, and would not know what became of it.
-    listener.refuse_newcomers();
-    let _ = timeout(LAST_CALL, accept(&listener, &places, tls.as_ref(), &services, &front)).await;
-    drop(listener);
-    let _ = places.acquire_many(MAX_CONNECTIONS).await;
-}
-
-async fn accept(
-    listener: &Listener,
-    places: &Arc<Semaphore>,
-    tls: Option<&Arc<ServerTls>>,
-    services: &Arc<Services>,
-    front: &Arc<Front>,
-) -> Infallible {
-    loop {
-        let place = Arc::clone(places).acquire_owned().await;
-        match listener.accept().await {
-            Ok(connection) => {
-                let (services, front, tls) = (Arc::clone(services), Arc::clone(front), tls.cloned());
-                tokio::spawn(async move {
-                    if let Err(error) = serve_connection(connection, tls, services, front).await {
-                        tracing::debug!("a client's connection ended: {error}");
-                    }
-                    drop(place);
-                });
-            }
-            Err(error) => {
-                tracing::warn!("accepting clients: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
+    let handler = |socket, ticket| {
+        serve_connection(socket, ticket, tls.clone(), Arc::clone(&services), Arc::clone(&front))
+    };
+    Server::new("clients", CLIENT_LIMITS).serve(listener, front.ending.begun(), handler).await;
 }
 
 /// Serves metrics and health alone, until the task is dropped: for a port that
 /// others may reach than those who may be clients.
 pub async fn serve_metrics(listener: Listener, tls: Option<Arc<ServerTls>>, front: Arc<Front>) {
-    let places = Arc::new(Semaphore::new(MAX_METRICS_CONNECTIONS));
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let Ok(connection) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
+    let handler = |socket, ticket: Ticket| {
         let (front, tls) = (Arc::clone(&front), tls.clone());
-        tokio::spawn(async move {
-            if let Err(error) = serve_metrics_connection(connection, tls, front).await {
-                tracing::debug!("a connection for metrics ended: {error}");
-            }
-            drop(place);
-        });
-    }
+        async move {
+            let caller = ticket.authenticate(socket, tls.as_deref()).await?;
+            let answer = move |request| {
+                let front = Arc::clone(&front);
+                async move { Ok(crate::http::answer_metrics_port(&front, request).await) }
+            };
+            serve_http(caller, &ticket, Http2::default(), answer).await
+        }
+    };
+    Server::new("metrics", METRICS_LIMITS).accept(&listener, handler).await;
 }
 
-async fn serve_metrics_connection(
-    connection: Socket,
-    tls: Option<Arc<ServerTls>>,
+/// What the requests of one connection share.
+struct Session {
+    services: Arc<Services>,
     front: Arc<Front>,
-) -> io::Result<()> {
-    let connection = match tls {
-        None => Stream::Plain(connection),
-        Some(tls) => tls.accept(connection).await?.stream,
-    };
-    let begun = Begun::default();
-    let connection = TokioIo::new(Prompt::new(connection, begun.clone()));
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        begun.set();
-        let front = Arc::clone(&front);
-        async move { Ok::<_, Infallible>(crate::http::answer_metrics_port(&front, request).await) }
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    builder.serve_connection(connection, service).await.map_err(io::Error::other)
+    name: Option<ClientName>,
+    is_plain: bool,
 }
 
 async fn serve_connection(
-    connection: Socket,
+    socket: Socket,
+    ticket: Ticket,
     tls: Option<Arc<ServerTls>>,
     services: Arc<Services>,
     front: Arc<Front>,
 ) -> io::Result<()> {
-    let Caller { stream: connection, name, guest, .. } = match tls {
-        None => Caller::unasked(Stream::Plain(connection), None),
-        Some(tls) => tls.accept(connection).await?,
-    };
-    let (services, front) = match front.for_caller(name.as_ref(), guest.as_ref()) {
+    let caller = ticket.authenticate(socket, tls.as_deref()).await?;
+    let name = caller.name.clone();
+    let (services, front) = match front.for_caller(name.as_ref(), caller.guest.as_ref()) {
         None => (services, front),
         Some(front) => (Arc::new(Services::new(&front)), front),
     };
-    let is_plain = matches!(connection, Stream::Plain(_));
-    let ends = front.ending.begun();
-    let max_streams = front.limits.streams.min(MAX_STREAMS);
-    let begun = Begun::default();
-    let connection = Joining::new(TokioIo::new(Filtered::new(Prompt::new(connection, begun.clone()))));
-    let has_asked = begun.clone();
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        begun.set();
-        let (services, front, name) = (Arc::clone(&services), Arc::clone(&front), name.clone());
-        async move {
-            let is_welcome = !is_plain || front.visitors.is_welcome(&request);
-            Ok::<_, Infallible>(answer(services, front, name, is_welcome, request).await)
-        }
+    let http2 = Http2 { streams: front.limits.streams, ..Http2::default() };
+    let session =
+        Arc::new(Session { services, front, name, is_plain: matches!(caller.stream, Stream::Plain(_)) });
+    serve_http(caller, &ticket, http2, move |request| answer(Arc::clone(&session), request)).await
+}
+
+/// Serves HTTP/1 or HTTP/2 on an admitted connection.
+pub(crate) async fn serve_http<F>(
+    caller: Caller,
+    ticket: &Ticket,
+    http2: Http2,
+    answer: impl Fn(Request<Incoming>) -> F,
+) -> io::Result<()>
+where
+    F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
+{
+    let activity = Activity::default();
+    let connection = FirstRequestTimeout::new(caller.stream, activity.clone());
+    let connection = Joining::new(TokioIo::new(Filtered::new(connection)));
+    let service = hyper::service::service_fn(|request| {
+        activity.note_request();
+        answer(request)
     });
     let arrived = Arrived::default();
     let mut builder = auto::Builder::new(arrived.clone());
@@ -177,53 +146,91 @@ async fn serve_connection(
         .timer(TokioTimer::new())
         // gRPC has no use for it.
         .auto_date_header(false)
-        .max_concurrent_streams(max_streams)
+        .max_concurrent_streams(http2.streams.min(MAX_STREAMS))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_TIMEOUT);
+        .keep_alive_interval(http2.ping_every)
+        .keep_alive_timeout(http2.ping_timeout);
     let connection = pin!(builder.serve_connection(connection, service));
     let mut served = Together::new(connection, arrived);
-    tokio::select! {
-        outcome = &mut served => return outcome.map_err(io::Error::other),
-        () = ends => {}
-        () = until_out(guest.as_ref()) => {
-            served.connection.as_mut().graceful_shutdown();
-            // A watch would go on for ever.
-            let ended = timeout(GOODBYE, &mut served).await;
-            return ended.unwrap_or(Ok(())).map_err(io::Error::other);
-        }
-    }
-    let first_request = poll_fn(|context| match Pin::new(&mut served).poll(context) {
-        Poll::Pending if !has_asked.get() => Poll::Pending,
-        Poll::Pending => Poll::Ready(None),
-        Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
-    });
-    if let Ok(Some(outcome)) = timeout(FIRST_REQUEST, first_request).await {
-        return outcome.map_err(io::Error::other);
-    }
-    served.connection.as_mut().graceful_shutdown();
-    served.await.map_err(io::Error::other)
+    drive(&mut served, ticket, caller.guest.as_ref(), &activity, http2.idle_timeout).await
 }
 
-async fn answer(
-    services: Arc<Services>,
-    front: Arc<Front>,
-    name: Option<ClientName>,
-    is_welcome: bool,
-    mut request: Request<Incoming>,
-) -> Response<Body> {
+impl<I, S> Connection for Together<'_, auto::Connection<'_, I, S, Arrived>>
+where
+    I: hyper::rt::Read + hyper::rt::Write + Unpin + 'static,
+    S: Service<Request<Incoming>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+    S::Error: Into<Box<dyn Error + Send + Sync>> + Send,
+{
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Future::poll(Pin::new(self), context).map_err(io::Error::other)
+    }
+
+    fn close_gracefully(&mut self) {
+        self.connection.as_mut().graceful_shutdown();
+    }
+
+    fn has_streams(&self) -> bool {
+        self.has_requests()
+    }
+}
+
+async fn answer(session: Arc<Session>, mut request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    let Session { services, front, name, is_plain } = &*session;
     if let Some(name) = name {
-        request.extensions_mut().insert(name);
+        request.extensions_mut().insert(name.clone());
     }
     let content_type = request.headers().get(header::CONTENT_TYPE);
     if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
-        return services.answer(request).await;
+        return Ok(services.answer(request).await);
     }
     // A page cannot speak gRPC.
-    if !is_welcome {
-        return crate::http::misdirected();
+    if *is_plain && !front.visitors.is_welcome(&request) {
+        return Ok(crate::http::misdirected());
     }
     // In a place of its own: gRPC would have to take room for it.
-    Box::pin(crate::http::answer(&front, Box::new(request))).await
+    Ok(Box::pin(crate::http::answer(front, Box::new(request))).await)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use http_body_util::{Empty, StreamBody};
+    use hyper::body::{Bytes, Frame};
+    use hyper::client::conn::http2;
+    use hyper_util::rt::TokioExecutor;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_is_closed_but_not_one_with_a_silent_stream() {
+        const IDLE: Duration = Duration::from_millis(200);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let handler = |socket, ticket: Ticket| async move {
+            let silent = |_| async {
+                let frames = futures_util::stream::pending::<Result<Frame<Bytes>, Infallible>>();
+                Ok(Response::new(Body::new(StreamBody::new(frames))))
+            };
+            let http2 = Http2 { idle_timeout: IDLE, ..Http2::default() };
+            serve_http(ticket.authenticate(socket, None).await?, &ticket, http2, silent).await
+        };
+        tokio::spawn(Server::new("test", CLIENT_LIMITS).serve(
+            listener.into(),
+            std::future::pending(),
+            handler,
+        ));
+        let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        let closed = tokio::spawn(connection);
+        let request = || Request::get("http://x/").body(Empty::<Bytes>::new()).unwrap();
+        let watch = sender.send_request(request()).await.unwrap();
+        tokio::time::sleep(IDLE * 4).await;
+        sender.send_request(request()).await.expect("the connection still takes requests");
+        drop(watch);
+        let _ = timeout(Duration::from_secs(30), closed).await.expect("the idle connection is closed");
+    }
 }

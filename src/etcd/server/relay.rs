@@ -1,36 +1,40 @@
 //! Passing connections on to members: for machines that are none, and for
 //! `etcd gateway`. TLS goes through untouched, from the client to the member.
 
+pub(crate) mod exposure;
 pub(crate) mod records;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use proa_base::settings::{Program, Settings, checks, setting, switch};
 use proa_etcd_api::url::{self, is_on_network};
 use proa_etcd_member::peer::question;
-use proa_net::listener::{Listen, Listener};
-use proa_net::tls::{ClientTls, HANDSHAKE_RECORD};
+use proa_net::listener::{Limits, Listen, Listener, Server, Ticket, Tier};
+use proa_net::tls::{ClientTls, HANDSHAKE_RECORD, Stream, require_tls};
 use proa_net::{Socket, reach};
-use tokio::sync::{Semaphore, watch};
+use tokio::io::{AsyncWriteExt as _, copy, split};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::run::tell_systemd;
 use crate::settings::{domain, label};
 use records::Records;
 
-/// Connections passed on at a time.
-const MAX_CONNECTIONS: usize = 1_024;
+/// Connections passed on at a time; each has two sockets and 16 KiB of buffers.
+const LIMITS: Limits = Limits { descriptors_each: 2, ..Limits::of(4096) };
 /// Longest wait for one member to take a connection.
 const DIAL: Duration = Duration::from_secs(1);
 /// How long a member that took no connection is asked last. Source: etcd's
 /// `--retry-delay`.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// When descriptors run out, accepting again at once would only burn time.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a client may keep a connection that the member has closed.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// Who is passed on to first.
 struct Rules {
@@ -69,24 +73,14 @@ async fn run(
     rules: &Rules,
     programs: Option<&ClientTls>,
 ) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let lost = Arc::new(Lost::default());
-    let mut turn = 0_usize;
-    loop {
-        let Ok(slot) = slots.clone().acquire_owned().await else { return };
-        let Ok(client) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        turn = turn.wrapping_add(1);
+    let (lost, turn) = (Arc::new(Lost::default()), AtomicUsize::new(1));
+    let handler = |socket, ticket| {
         let known = urls.borrow().clone();
-        let order = lost.order(known, turn, Instant::now(), rules);
+        let order = lost.order(known, turn.fetch_add(1, Ordering::Relaxed), Instant::now(), rules);
         let (lost, programs) = (Arc::clone(&lost), programs.cloned());
-        tokio::spawn(async move {
-            pass_on(client, &order, &lost, programs.as_ref()).await;
-            drop(slot);
-        });
-    }
+        async move { pass_on(socket, &ticket, &order, &lost, programs.as_ref()).await }
+    };
+    Server::new("proxy", LIMITS).accept(listener, handler).await;
 }
 
 /// Passes every connection on to one of `urls`, in turn; a member that takes
@@ -96,25 +90,65 @@ pub async fn standby(listener: &Listener, urls: watch::Receiver<Vec<String>>, pr
     run(listener, urls, &Rules { retry_delay: RETRY_DELAY, priorities: BTreeMap::new() }, programs).await;
 }
 
-async fn pass_on(mut client: Socket, urls: &[String], lost: &Lost, programs: Option<&ClientTls>) {
-    let programs = match programs {
-        None => None,
-        Some(_) if matches!(client.peek().await, Ok(Some(HANDSHAKE_RECORD))) => None,
-        Some(tls) if client.is_from_here() => Some(tls),
-        Some(_) => return tracing::debug!("refused a connection from elsewhere without TLS"),
-    };
+async fn pass_on(
+    socket: Socket,
+    ticket: &Ticket,
+    urls: &[String],
+    lost: &Lost,
+    programs: Option<&ClientTls>,
+) -> io::Result<()> {
+    let screen = |socket| screen(socket, urls, programs.is_some());
+    let (mut client, tier) = ticket.handshake(socket, screen).await?;
+    ticket.admit(&ticket.by_address(tier), &mut client).await?;
+    let programs = programs.filter(|_| tier == Tier::Restricted);
     for url in urls {
         let Ok(there) = url::parse(url) else { continue };
-        let Ok(Ok(mut member)) = timeout(DIAL, reach(&there, programs)).await else {
+        let Ok(Ok(member)) = timeout(DIAL, reach(&there, programs)).await else {
             lost.lock().insert(url.clone(), Instant::now());
             continue;
         };
         lost.lock().remove(url);
-        // Either end may vanish at any time; the other is closed then.
-        let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
-        return;
+        return forward(client, member).await;
     }
     tracing::warn!("no member of the cluster takes a connection ({} known)", urls.len());
+    Ok(())
+}
+
+/// Ranks a client by its first byte and its source, or refuses it. The member authenticates
+/// those that speak TLS; only local programs are [`Tier::Restricted`].
+async fn screen(socket: Socket, urls: &[String], has_key: bool) -> io::Result<(Stream<Socket>, Tier)> {
+    let first = socket.peek().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    // Not `is_from_here`, which includes containers.
+    let is_host = socket.peer()?.ip().to_canonical().is_loopback();
+    let mut client = Stream::Plain(socket);
+    let tier = match (first == HANDSHAKE_RECORD, has_key) {
+        // The machine's own daemons and its root.
+        (true, true) if is_host => Tier::Privileged,
+        (true, _) => Tier::Unranked,
+        (false, true) if client.socket().is_from_here() => Tier::Restricted,
+        (false, true) => return Err(require_tls(&mut client).await),
+        (false, false) => exposure::guard(&mut client, urls).await.map(|()| Tier::Unranked)?,
+    };
+    Ok((client, tier))
+}
+
+/// Copies both ways until the member closes, so that the member's timeouts apply here too.
+async fn forward(client: Stream<Socket>, member: Stream<Socket>) -> io::Result<()> {
+    let ((mut from_client, mut to_client), (mut from_member, mut to_member)) = (split(client), split(member));
+    let requests = async {
+        // A member that has stopped reading may still have an answer on its way.
+        let _ = copy(&mut from_client, &mut to_member).await;
+        let _ = to_member.shutdown().await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        copied = copy(&mut from_member, &mut to_client) => copied?,
+        never = requests => never,
+    };
+    to_client.shutdown().await?;
+    // Closing with unread input resets the connection, which discards the last answer.
+    let _ = timeout(LINGER, copy(&mut from_client, &mut tokio::io::sink())).await;
+    Ok(())
 }
 
 /// The client URLs of the members that run at `peer_urls`, asked for again and
@@ -307,7 +341,7 @@ async fn targets(settings: &Settings) -> Result<(Vec<String>, Rules), String> {
 #[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::{TcpListener, TcpStream};
 
     #[test]
@@ -345,7 +379,7 @@ mod tests {
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let listener = Listener::Tcp(listener);
+        let listener = Listener::from(listener);
         let (_sender, receiver) = watch::channel(urls);
         tokio::spawn(async move { standby(&listener, receiver, None).await });
         for _ in 0..4 {

@@ -99,6 +99,11 @@ impl<'a, C: Future> Together<'a, C> {
         Self { connection, arrived, running: FuturesUnordered::new(), bells, wakers }
     }
 
+    /// Whether a request is under way.
+    pub fn has_requests(&self) -> bool {
+        !self.running.is_empty()
+    }
+
     /// Runs the requests until none can go on. When each has had a turn they ring, to let others have
     /// theirs; here nobody else is waiting.
     fn run(&mut self) {

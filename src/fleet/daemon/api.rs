@@ -29,7 +29,6 @@ use proa_fleet_model::{
     unit_name::UnitName,
 };
 use proa_net::tls::TlsFiles;
-use tokio::sync::Semaphore;
 
 use crate::{
     client::{self, Endpoint},
@@ -37,6 +36,7 @@ use crate::{
     discovery,
     http::{Body, empty, full, json, read_body},
     journal::{self, Scope},
+    journal_slots::{self, Pool, Slot, Slots},
     patch::Patch,
     people::{self, User},
     route::{Route, StateQuery, Which, route},
@@ -51,8 +51,6 @@ pub const EXIT_STATUS: &str = "proa-exit-status";
 pub const OPEN: &str = "proa-open";
 /// For another machine to begin its answer.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
-/// Journals and statuses that are read on this machine at a time.
-const MAX_CHILDREN: usize = 32;
 /// A change that meets another one is judged anew this often.
 const MAX_ATTEMPTS: usize = 8;
 /// How long a unit that was asked to stop is still called `launched`, to the original's clients.
@@ -68,7 +66,7 @@ pub const OWN_CLIENT: (&str, &str) = ("user-agent", concat!("proa-fleetctl/", en
 pub struct Api {
     store: Store,
     config: Arc<Config>,
-    children: Arc<Semaphore>,
+    children: Slots,
     /// When the original's clients asked units that were launched to stop.
     lowered: Mutex<BTreeMap<String, Instant>>,
 }
@@ -76,7 +74,7 @@ pub struct Api {
 impl Api {
     /// The API of one machine.
     pub fn new(store: Store, config: Arc<Config>) -> Self {
-        Self { store, config, children: Arc::new(Semaphore::new(MAX_CHILDREN)), lowered: Mutex::default() }
+        Self { store, config, children: Slots::default(), lowered: Mutex::default() }
     }
 
     /// Answers one request.
@@ -135,12 +133,12 @@ impl Api {
                 Ok(empty(StatusCode::NO_CONTENT))
             }
             Route::Journal(name, wanted) if self.is_here(&name) => {
-                let place = self.child()?;
+                let place = self.child(&request, if wanted.follow { Pool::Follow } else { Pool::Once })?;
                 let body = journal::journal(&name, self.scope(), wanted, place).map_err(broken)?;
                 Ok(text(body))
             }
             Route::Status(name) if self.is_here(&name) => {
-                let _place = self.child()?;
+                let _place = self.child(&request, Pool::Once)?;
                 let (code, output) = journal::status(&name, self.scope()).await.map_err(broken)?;
                 let mut response = text(full(output));
                 response.headers_mut().insert(EXIT_STATUS, HeaderValue::from(code));
@@ -148,7 +146,7 @@ impl Api {
             }
             Route::Journal(name, _) | Route::Status(name) => {
                 let path = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-                self.forward(&name, &path, is_forwarded).await
+                self.forward(&name, &path, is_forwarded, journal_slots::viewer(&request)).await
             }
         }
     }
@@ -388,11 +386,9 @@ impl Api {
         if self.config.systemd_user { Scope::User } else { Scope::System }
     }
 
-    fn child(&self) -> Result<tokio::sync::OwnedSemaphorePermit, ApiError> {
-        let busy = |_| {
-            ApiError::new(503, format!("{MAX_CHILDREN} journals are being read already, try again later"))
-        };
-        Arc::clone(&self.children).try_acquire_owned().map_err(busy)
+    fn child(&self, request: &Request<Incoming>, pool: Pool) -> Result<Slot, ApiError> {
+        let pool = journal_slots::viewer(request).map_or(pool, Pool::Viewer);
+        self.children.take(pool).map_err(|busy| ApiError::new(503, busy.to_string()))
     }
 
     /// Passes a request on to the machine that has the unit.
@@ -401,6 +397,7 @@ impl Api {
         name: &UnitName,
         path: &str,
         is_forwarded: bool,
+        viewer: Option<String>,
     ) -> Result<Response<Body>, ApiError> {
         let cluster = self.cluster().await?;
         if !cluster.units().contains_key(name) {
@@ -424,7 +421,8 @@ impl Api {
         let endpoint =
             Endpoint::of_machine(&address).map_err(|error| ApiError::new(502, error.to_string()))?;
         let endpoint = endpoint.opened_by(self.config.pass.clone().map(TlsFiles::from));
-        let headers = [(FORWARDED, "1")];
+        let viewer = viewer.as_deref().map(|viewer| (journal_slots::FOR_VIEWER, viewer));
+        let headers: Vec<_> = [(FORWARDED, "1")].into_iter().chain(viewer).collect();
         let answer = client::send(&endpoint, http::Method::GET, path, None, &headers, FORWARD_TIMEOUT).await;
         let answer = answer
             .map_err(|error| ApiError::new(502, format!("unit {name} is on machine {machine}: {error}")))?;

@@ -6,29 +6,20 @@ use std::{
     io::{self, ErrorKind},
     os::{
         fd::{FromRawFd, OwnedFd},
-        unix::fs::PermissionsExt,
+        unix::fs::{FileTypeExt, PermissionsExt},
     },
     path::Path,
-    sync::Arc,
     time::Duration,
 };
 
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited, combinators::UnsyncBoxBody};
-use hyper::{
-    body::{Bytes, Incoming},
-    server::conn::http1,
-    service::service_fn,
-};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use proa_key::Role;
+use hyper::body::{Bytes, Incoming};
+use proa_etcd_api::url::Address;
 use proa_net::{
-    host,
-    tls::{Door, until_out},
-};
-use tokio::{
-    net::{TcpListener, TcpStream, UnixListener, UnixStream},
-    sync::Semaphore,
+    Socket, host,
+    listener::{Limits, Listen, Listener, Server, Ticket, http::serve_http1},
+    tls::server::ServerTls,
 };
 
 /// A body that is sent in one piece or as it comes.
@@ -37,24 +28,11 @@ pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 /// The largest request body. A unit file of this size could not be stored: the
 /// store refuses requests over 1.5 MiB.
 pub const MAX_BODY_BYTES: usize = 1 << 20;
-/// A client that has not sent its header by then is let go of.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A body of [`MAX_BODY_BYTES`] needs 30 s at 35 kB/s.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Open connections of one listener, `journal --follow` included. Each costs a
-/// task and at most one body: 256 MiB if all send their largest at once.
-const MAX_CONNECTIONS: usize = 256;
-/// After a failed accept (no file descriptors left), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Where requests come from.
-#[derive(Debug)]
-pub enum Listener {
-    /// A socket in the file system.
-    Unix(UnixListener),
-    /// A TCP address.
-    Tcp(TcpListener),
-}
+/// Open connections of one listener, `journal --follow` included. Each costs a task; only
+/// machines and operators send a body.
+const LIMITS: Limits = Limits::of(512);
 
 /// Why a listener could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -73,20 +51,22 @@ pub struct CannotListen {
 /// [`CannotListen`], also when another process listens there.
 pub fn listen_unix(path: &Path) -> Result<Listener, CannotListen> {
     let failed = |source| CannotListen { place: path.display().to_string(), source };
-    match std::os::unix::net::UnixStream::connect(path) {
-        Ok(_) => return Err(failed(io::Error::new(ErrorKind::AddrInUse, "another process listens there"))),
-        // Left behind by a process that was killed.
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-            fs::remove_file(path).map_err(failed)?
-        }
-        Err(_) => {}
-    }
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(failed)?;
     }
-    let listener = UnixListener::bind(path).map_err(failed)?;
+    let address = Address::Unix(path.to_owned());
+    let bound = Listen { address, encrypted: false, also_plain: false, reuse_port: false }.bind();
+    let listener = bound.map_err(|error| match fs::symlink_metadata(path) {
+        Ok(found) if error.kind() == ErrorKind::AddrInUse => {
+            let is_socket = found.file_type().is_socket();
+            let text =
+                if is_socket { "another process listens there" } else { "it exists and is not a socket" };
+            failed(io::Error::new(ErrorKind::AddrInUse, text))
+        }
+        Ok(_) | Err(_) => failed(error),
+    })?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o660)).map_err(failed)?;
-    Ok(Listener::Unix(listener))
+    Ok(listener)
 }
 
 /// Opens a TCP listener at `HOST:PORT`.
@@ -95,7 +75,7 @@ pub fn listen_unix(path: &Path) -> Result<Listener, CannotListen> {
 /// [`CannotListen`].
 pub async fn listen_tcp(address: &str) -> Result<Listener, CannotListen> {
     let failed = |source| CannotListen { place: address.to_owned(), source };
-    Ok(Listener::Tcp(host::listen(address).await.map_err(failed)?))
+    host::listen(address).await.map(Listener::from).map_err(failed)
 }
 
 /// Takes over the sockets that systemd opened for this process.
@@ -121,105 +101,26 @@ fn adopt(number: u32) -> Result<Listener, CannotListen> {
     let raw = i32::try_from(number).expect("LISTEN_FDS counts descriptors");
     // SAFETY: systemd passed this descriptor to this process and nobody else owns it.
     let fd = unsafe { OwnedFd::from_raw_fd(raw) };
-    let family = socket_family(raw).map_err(failed)?;
-    if family == libc::AF_UNIX {
-        let listener = std::os::unix::net::UnixListener::from(fd);
-        listener.set_nonblocking(true).map_err(failed)?;
-        Ok(Listener::Unix(UnixListener::from_std(listener).map_err(failed)?))
-    } else {
-        let listener = std::net::TcpListener::from(fd);
-        listener.set_nonblocking(true).map_err(failed)?;
-        Ok(Listener::Tcp(TcpListener::from_std(listener).map_err(failed)?))
-    }
+    Listener::inherit(fd).map_err(failed)
 }
 
-fn socket_family(fd: i32) -> io::Result<i32> {
-    // SAFETY: all zero is a valid sockaddr_storage.
-    let mut address: libc::sockaddr_storage = unsafe { std::mem::zeroed() };
-    let mut length = size_of::<libc::sockaddr_storage>() as libc::socklen_t;
-    // SAFETY: address and length describe one writable buffer.
-    match unsafe { libc::getsockname(fd, (&raw mut address).cast(), &mut length) } {
-        0 => Ok(i32::from(address.ss_family)),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// A connection of either kind, on which nothing was said yet.
-enum Accepted {
-    Unix(UnixStream),
-    Tcp(TcpStream),
-}
-
-impl Listener {
-    async fn accept(&self) -> io::Result<Accepted> {
-        match self {
-            Self::Unix(listener) => Ok(Accepted::Unix(listener.accept().await?.0)),
-            Self::Tcp(listener) => Ok(Accepted::Tcp(listener.accept().await?.0)),
-        }
-    }
-}
-
-/// Answers requests until the task is dropped. Each has the [`Role`] of who sends it among its
-/// extensions: everybody may do everything who reaches the socket, and, unless the cluster's
-/// key has made a `door`, who reaches the address.
-pub async fn serve<F, Fut>(listener: Listener, door: Option<Door>, answer: F)
-where
+/// Answers requests until `stop`, and then those under way. Each has the [`proa_key::Role`] of who
+/// sends it among its extensions: everybody may do everything who reaches the socket, and, unless
+/// there is `tls`, who reaches the address.
+pub async fn serve<F, Fut>(
+    listener: Listener,
+    tls: Option<ServerTls>,
+    stop: impl Future<Output = ()>,
+    answer: F,
+) where
     F: Fn(Request<Incoming>) -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output = Response<Body>> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    loop {
-        let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
-        let stream = match listener.accept().await {
-            Ok(stream) => stream,
-            Err(error) => {
-                tracing::warn!("cannot accept a connection: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let (answer, door) = (answer.clone(), door.clone());
-        tokio::spawn(async move {
-            match (stream, door) {
-                (Accepted::Unix(stream), _) => connection(TokioIo::new(stream), Role::Machine, answer).await,
-                (Accepted::Tcp(stream), None) => {
-                    connection(TokioIo::new(stream), Role::Machine, answer).await
-                }
-                (Accepted::Tcp(stream), Some(door)) => {
-                    match tokio::time::timeout(HEADER_TIMEOUT, door.accept(stream.into())).await {
-                        Ok(Ok((stream, guest))) => tokio::select! {
-                            () = connection(TokioIo::new(stream), guest.role, answer) => {}
-                            () = until_out(Some(&guest)) => {}
-                        },
-                        Ok(Err(error)) => tracing::debug!("refused a connection: {error}"),
-                        Err(_) => tracing::debug!("a client has not shaken hands in time"),
-                    }
-                }
-            }
-            drop(place);
-        });
-    }
-}
-
-async fn connection<I, F, Fut>(io: I, role: Role, answer: F)
-where
-    I: hyper::rt::Read + hyper::rt::Write + Unpin,
-    F: Fn(Request<Incoming>) -> Fut,
-    Fut: Future<Output = Response<Body>>,
-{
-    let service = service_fn(|mut request: Request<Incoming>| {
-        request.extensions_mut().insert(role);
-        let response = answer(request);
-        async move { Ok::<_, std::convert::Infallible>(response.await) }
-    });
-    let served = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .serve_connection(io, service);
-    if let Err(error) = served.await {
-        // A client that goes away, or talks no HTTP: its own business.
-        tracing::debug!("connection ended: {error}");
-    }
+    let handler = |socket: Socket, ticket: Ticket| {
+        let (answer, tls) = (answer.clone(), tls.clone().filter(|_| matches!(socket, Socket::Tcp(_))));
+        async move { serve_http1(ticket.authenticate(socket, tls.as_ref()).await?, &ticket, None, answer).await }
+    };
+    Server::new("API", LIMITS).serve(listener, stop, handler).await;
 }
 
 /// Why a request's body could not be read.

@@ -23,6 +23,7 @@ mod discovery;
 mod engine;
 mod http;
 pub mod journal;
+mod journal_slots;
 mod membership;
 mod original;
 mod patch;

@@ -1,10 +1,11 @@
 //! One fleetd: opens what can fail, starts the tasks, and ends on a signal.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use proa_etcd_client::Timeouts;
 use proa_fleet_model::registry::LeaseId;
-use proa_net::tls::{Door, TlsError};
+use proa_net::listener::Listener;
+use proa_net::tls::{Door, TlsError, server::ServerTls};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -16,7 +17,7 @@ use crate::{
     api::Api,
     config::Config,
     engine,
-    http::{self, CannotListen, Listener},
+    http::{self, CannotListen},
     membership, people,
     quadlet::Generator,
     reporter, schedule,
@@ -27,7 +28,8 @@ use crate::{
 
 /// For one connection to one member of the store.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// What may be spent on handing the engine's office over when the process ends.
+/// What may be spent on handing the engine's office over, and on requests under way, when the
+/// process ends.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 /// Why fleetd cannot run.
@@ -65,14 +67,19 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let timeouts = Timeouts { connect: CONNECT_TIMEOUT, request: config.request_timeout };
     let store = Store::new(&config.etcd_servers, config.etcd_tls.clone(), &config.key_prefix, timeouts)?;
     let dir = UnitsDir::open(&config.units_directory)?;
-    let (listeners, own_socket) = listen(&config).await?;
+    let listeners = listen(&config).await?;
 
     let mut tasks = JoinSet::new();
     let api = Arc::new(Api::new(store.clone(), Arc::clone(&config)));
-    let door = config.pass.as_ref().map(Door::of).transpose()?;
+    let tls = config.pass.as_ref().map(Door::of).transpose()?.map(ServerTls::from);
+    let stop = watch::Sender::new(());
     for listener in listeners {
         let api = Arc::clone(&api);
-        tasks.spawn(http::serve(listener, door.clone(), move |request| Arc::clone(&api).answer(request)));
+        let (tls, mut stopped) = (tls.clone(), stop.subscribe());
+        tasks.spawn(async move {
+            let stop = async { stopped.changed().await.unwrap_or(()) };
+            http::serve(listener, tls, stop, move |request| Arc::clone(&api).answer(request)).await;
+        });
     }
     if let Some(pass) = config.pass.clone() {
         tasks.spawn(people::run(store.client(), pass, Arc::clone(&config)));
@@ -114,11 +121,9 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     }
     tracing::info!("ends; units run on");
     let term = *term_seen.borrow_and_update();
-    hand_over(&store, term).await;
-    if let Some(socket) = own_socket {
-        // What is left behind is replaced by the next fleetd.
-        let _ = std::fs::remove_file(socket);
-    }
+    stop.send_replace(());
+    // Each listener holds its receiver until its last connection is closed.
+    let _ = tokio::join!(hand_over(&store, term), tokio::time::timeout(FAREWELL, stop.closed()));
     Ok(())
 }
 
@@ -129,15 +134,14 @@ async fn hand_over(store: &Store, term: Option<LeaseId>) {
     }
 }
 
-/// All listeners, and the socket that is this process's own to remove.
-async fn listen(config: &Config) -> Result<(Vec<Listener>, Option<PathBuf>), Failed> {
+/// All listeners. A socket file that this process creates is removed with its listener.
+async fn listen(config: &Config) -> Result<Vec<Listener>, Failed> {
     let mut listeners = http::inherited()?;
-    let own_socket = config.socket.clone().filter(|_| listeners.is_empty());
-    if let Some(path) = &own_socket {
+    if let Some(path) = config.socket.as_ref().filter(|_| listeners.is_empty()) {
         listeners.push(http::listen_unix(path)?);
     }
     if let Some(address) = &config.listen {
         listeners.push(http::listen_tcp(address).await?);
     }
-    Ok((listeners, own_socket))
+    Ok(listeners)
 }

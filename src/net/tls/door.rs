@@ -11,8 +11,8 @@ use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::{sleep, timeout};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::identities::{is_revoked, note_seen};
@@ -21,16 +21,13 @@ use super::pass::{Pass, authorities, certified, own_name, read_keys, roots};
 use super::x509::Certificate;
 use super::{Fresh, Stream, TlsError, VERSIONS, common_name, organization, provider};
 use crate::Socket;
+use crate::reject::{Reason, reject};
 
 /// The first byte of every TLS connection: a handshake record. Source: RFC
 /// 8446, section 5.1.
 pub const HANDSHAKE_RECORD: u8 = 22;
 /// What somebody hears who speaks HTTP without TLS.
 const CLOSED: &str = "this cluster is closed: speak TLS, and show a file that `proa-key person` has made";
-/// How HTTP/2 begins, and no method of HTTP/1. Source: RFC 9113, section 3.4.
-const HTTP_2: &[u8; 3] = b"PRI";
-/// How long somebody who was refused may take to listen.
-const LISTENS: Duration = Duration::from_secs(1);
 
 /// Shakes hands with those who dial. The key is read anew when its file changes.
 #[derive(Clone, Debug)]
@@ -143,12 +140,16 @@ impl Door {
         let open = self.0.get();
         let first = stream.peek().await?;
         if first == Some(HANDSHAKE_RECORD) {
-            let stream = TlsAcceptor::from(Arc::clone(&open.config)).accept(stream).await?;
+            let mut stream = TlsAcceptor::from(Arc::clone(&open.config)).accept(stream).await?;
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let guest = shown.and_then(|shown| self.guest(shown));
             let guest = guest.ok_or_else(|| refused("its certificate names no role"))?;
             if !guest.may_stay() {
-                return Err(refused(&format!("{} was shut out", guest.name.unwrap_or_default())));
+                let name = guest.name.unwrap_or_default();
+                let text = format!("the client certificate of {} was revoked", name.escape_debug());
+                let advice = "ask an operator for a new identity file (`proa-key person`)";
+                reject(&mut stream, Reason::Forbidden, &format!("{text}; {advice}")).await;
+                return Err(refused(&text));
             }
             guest.record().into_iter().for_each(note_seen);
             return Ok((Stream::Tls(Box::new(stream.into())), guest));
@@ -158,13 +159,7 @@ impl Door {
             // It may be mounted into a container.
             Socket::Unix(_) => (Role::Program, Why::Here),
             Socket::Tcp(_) if stream.is_from_here() => (Role::Program, Why::Here),
-            Socket::Tcp(_) => {
-                if first.is_some_and(|first| first.is_ascii_uppercase()) {
-                    // Who has gone has heard enough.
-                    let _ = timeout(LISTENS, explain(&mut stream)).await;
-                }
-                return Err(refused("it does not speak TLS, and the cluster is closed"));
-            }
+            Socket::Tcp(_) => return Err(require_tls(&mut stream).await),
         };
         Ok((Stream::Plain(stream), Guest { role, name: None, why, door: self.clone() }))
     }
@@ -178,29 +173,10 @@ impl Door {
     }
 }
 
-/// Says in the guest's own protocol why he is not let in.
-async fn explain(stream: &mut Socket) -> io::Result<()> {
-    let mut start = [0; HTTP_2.len()];
-    stream.read_exact(&mut start).await?;
-    let answer = match &start == HTTP_2 {
-        true => go_away(CLOSED),
-        false => format!("HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n{CLOSED}\n").into(),
-    };
-    stream.write_all(&answer).await?;
-    stream.shutdown().await?;
-    // A connection that is closed with something unread takes the answer with it.
-    tokio::io::copy(stream, &mut tokio::io::sink()).await.map(drop)
-}
-
-/// Empty settings, with which a server must begin, and the end of the connection for
-/// `INADEQUATE_SECURITY`. Source: RFC 9113, sections 6.5, 6.8 and 7.
-fn go_away(why: &str) -> Vec<u8> {
-    let length = u8::try_from(8 + why.len()).unwrap_or(u8::MAX);
-    let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    let head = [0, 0, length, 7, 0, 0, 0, 0, 0];
-    let (last_stream, reason) = ([0; 4], [0, 0, 0, 12]);
-    let why = &why.as_bytes()[..usize::from(length) - 8];
-    [&settings[..], &head, &last_stream, &reason, why].concat()
+/// Tells a plaintext client that the cluster requires TLS, and returns the error for the log.
+pub async fn require_tls<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Error {
+    reject(stream, Reason::TlsRequired, CLOSED).await;
+    refused("it does not speak TLS, and the cluster is closed")
 }
 
 fn refused(why: &str) -> io::Error {

@@ -33,7 +33,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned, SupportedProtocolVersi
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-pub use door::{Door, Guest, HANDSHAKE_RECORD, out_file, until_out};
+pub use door::{Door, Guest, HANDSHAKE_RECORD, out_file, require_tls, until_out};
 use error::explained;
 use error::speaks_no_tls;
 pub use error::{TlsError, in_words, is_untrusted};

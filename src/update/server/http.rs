@@ -1,99 +1,50 @@
 //! HTTP/1.1 plumbing: listeners, limits, bodies.
 
-use std::{convert::Infallible, future::Future, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{future::Future, io, net::SocketAddr, time::Duration};
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited, combinators::UnsyncBoxBody};
-use hyper::{
-    body::{Bytes, Incoming},
-    server::conn::http1,
-    service::service_fn,
-};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use proa_key::Role;
-use proa_net::tls::{Stream, until_out};
-use tokio::{net::TcpListener, sync::Semaphore};
-use tokio_io_timeout::TimeoutStream;
+use hyper::body::{Bytes, Incoming};
+use proa_net::listener::{Limits, Server, Ticket, http::serve_http1};
+use proa_net::tls::server::ServerTls;
+use tokio::net::TcpListener;
 
-use crate::{error::Refused, tls::ServerTls};
+use crate::error::Refused;
 
 /// A body that is sent in one piece or as it comes.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// A client that has not sent its header by then is let go of.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A body of 64 KiB needs 15 s at 4 kB/s.
 const BODY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Open connections of one listener. Each costs a task and at most two pieces
-/// of a package: 64 MiB if all read as slowly as they can.
-const CONNECTIONS_MAX: usize = 512;
+/// of a package: 144 MiB if all read as slowly as they can.
+const LIMITS: Limits = Limits { descriptors_each: 2, ..Limits::of(1024) };
 /// The longest that one connection may last: 60 MiB at 5 kB/s. Who reads more
 /// slowly begins where it was cut off.
 const CONNECTION_MAX: Duration = Duration::from_secs(4 * 3600);
 /// Who takes nothing of an answer for so long is let go of: a place is worth more.
 const WRITE_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(300) } else { Duration::from_secs(30) };
-/// After a failed accept (no file descriptors left), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A client that has not shaken hands by then is let go of.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Answers requests, by TLS if there is any, until the task is dropped.
-pub async fn serve<F, Fut>(listener: TcpListener, tls: Option<ServerTls>, answer: F)
-where
+/// Answers requests, by TLS if there is any, until `stop`, and then those under way.
+pub async fn serve<F, Fut>(
+    listener: TcpListener,
+    tls: Option<ServerTls>,
+    stop: impl Future<Output = ()>,
+    answer: F,
+) where
     F: Fn(Request<Incoming>, SocketAddr) -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output = Response<Body>> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
-        let (stream, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!("cannot accept a connection: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
+    let handler = |socket, ticket: Ticket| {
         let (answer, tls) = (answer.clone(), tls.clone());
-        tokio::spawn(async move {
-            let shaken = match tls {
-                Some(tls) => tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream.into())).await,
-                None => Ok(Ok((Stream::Plain(stream.into()), None))),
-            };
-            let Ok(Ok((stream, guest))) = shaken else {
-                tracing::debug!("{peer} has not shaken hands by TLS");
-                drop(place);
-                return;
-            };
-            let role = guest.as_ref().map_or(Role::Machine, |guest| guest.role);
-            let service = service_fn(|mut request: Request<Incoming>| {
-                request.extensions_mut().insert(role);
-                guest.clone().map(|guest| request.extensions_mut().insert(guest));
-                let response = answer(request, peer);
-                async move { Ok::<_, Infallible>(response.await) }
-            });
-            let mut stream = TimeoutStream::new(stream);
-            stream.set_write_timeout(Some(WRITE_TIMEOUT));
-            let served = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .serve_connection(TokioIo::new(Box::pin(stream)), service);
-            let served = async {
-                tokio::select! {
-                    served = served => served,
-                    () = until_out(guest.as_ref()) => Ok(()),
-                }
-            };
-            match tokio::time::timeout(CONNECTION_MAX, served).await {
-                Ok(Ok(())) => {}
-                // A client that goes away, or talks no HTTP: its own business.
-                Ok(Err(error)) => tracing::debug!("connection of {peer} ended: {error}"),
-                Err(_) => tracing::debug!("connection of {peer} lasted too long"),
-            }
-            drop(place);
-        });
-    }
+        async move {
+            let caller = ticket.authenticate(socket, tls.as_ref()).await?;
+            let served =
+                serve_http1(caller, &ticket, Some(WRITE_TIMEOUT), |request| answer(request, ticket.peer()));
+            tokio::time::timeout(CONNECTION_MAX, served).await?
+        }
+    };
+    Server::new("omahad", LIMITS).serve(listener.into(), stop, handler).await;
 }
 
 /// Reads a request's whole body of at most `bytes_max`.

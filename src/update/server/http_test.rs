@@ -36,7 +36,7 @@ async fn who_reads_nothing_is_let_go_of() {
         });
         async { Response::new(StreamBody::new(pieces).boxed_unsync()) }
     };
-    let serving = tokio::spawn(serve(listener, None, answer));
+    let serving = tokio::spawn(serve(listener, None, std::future::pending(), answer));
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("it is read");
     let waited = tokio::time::timeout(Duration::from_secs(60), let_go.notified()).await;

@@ -24,7 +24,6 @@ mod reached;
 mod release;
 mod serve;
 mod store;
-mod tls;
 mod watchdog;
 
 pub use packages::{Digests, digests_of_file};

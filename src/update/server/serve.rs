@@ -5,17 +5,19 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use proa_net::host;
+use proa_net::tls::server::{ServerRules, ServerTls};
 use proa_net::tls::{Door, Pass, TlsError};
 use proa_update_model::omaha::DOCUMENT_BYTES_MAX;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
+    sync::watch,
     task::JoinSet,
 };
 
@@ -28,8 +30,10 @@ use crate::{
     omaha::Omaha,
     packages::Packages,
     store::Store,
-    tls::ServerTls,
 };
+
+/// How long requests under way delay the exit. A download that is cut off is resumed.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why omahad cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -77,14 +81,16 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let folder = config.packages.clone();
     let packages = Packages::open(&folder).map_err(|source| Failed::Packages { path: folder, source })?;
     let tls = match config.identity.clone() {
-        Some((certificate, key)) => Some(ServerTls::new(certificate, key)?),
+        Some((certificate, key)) => {
+            Some(ServerTls::new(ServerRules { certificate, key, ..ServerRules::default() })?)
+        }
         None => None,
     };
     if let Some(pass) = Pass::of_machine()? {
         tokio::spawn(proa_etcd_client::identities::run(store.client.clone(), pass.file().to_owned()));
     }
     let closed = Pass::of_machine()?.as_ref().map(Door::of).transpose()?;
-    let api_tls = closed.map(ServerTls::Closed).or_else(|| tls.clone());
+    let api_tls = closed.map(ServerTls::from).or_else(|| tls.clone());
     let public = listen(&config.listen).await?;
     let private = listen(&config.api_listen).await?;
     let how = |tls: &Option<ServerTls>| if tls.is_some() { "https" } else { "http" };
@@ -99,21 +105,30 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let omaha = Omaha::new(store.clone(), packages.clone(), Arc::new(config))?;
     let api = Api { store, packages, callers };
 
-    let mut tasks = JoinSet::new();
-    tasks.spawn(wire::serve(public, tls, move |request, peer| machine(omaha.clone(), request, peer)));
-    tasks.spawn(wire::serve(private, api_tls, move |request, peer| {
+    let (mut tasks, stop) = (JoinSet::new(), watch::Sender::new(()));
+    let stopped = || {
+        let mut stopped = stop.subscribe();
+        async move { stopped.changed().await.unwrap_or(()) }
+    };
+    tasks.spawn(wire::serve(public, tls, stopped(), move |request, peer| {
+        machine(omaha.clone(), request, peer)
+    }));
+    tasks.spawn(wire::serve(private, api_tls, stopped(), move |request, peer| {
         api.clone().answer(request, peer, now_unix_s())
     }));
     // Whoever started this may not listen; that changes nothing.
     let _ = proa_base::notify::notify("READY=1");
     crate::watchdog::start();
     tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
         Some(ended) = tasks.join_next() => {
-            Err(Failed::Part(ended.err().map_or_else(|| "it returned".to_owned(), |error| error.to_string())))
+            return Err(Failed::Part(ended.err().map_or_else(|| "it returned".to_owned(), |error| error.to_string())));
         }
     }
+    stop.send_replace(());
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, tasks.join_all()).await;
+    Ok(())
 }
 
 async fn listen(address: &str) -> Result<TcpListener, Failed> {

@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use proa_key::Role;
 use proa_net::Socket;
+use proa_net::listener::{Limits, Listener, Server, Ticket, Tier};
+use proa_net::tls::server::{Caller, ServerTls};
 use proa_net::tls::{Guest, Stream, until_out};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::frame::{Frame, HANDSHAKE_BYTES, Handshake, MAGIC, MAX_FRAME_BYTES, Purpose, Verdict};
@@ -18,37 +19,18 @@ use super::snapshot::{self, Receiving};
 use super::{Incoming, Shared, web};
 use crate::lock;
 use crate::metrics::METRICS;
-use proa_net::listener::Listener;
-use proa_net::tls::server::{Caller, ServerTls};
 
-/// Connections of members at a time: a few for each of seven. Strangers are
-/// bounded by the [`proa_net::tls::server::Gate`].
-const MAX_CONNECTIONS: usize = 64;
+/// The reserve is for members: a few connections for each of seven. Others only ask questions.
+const LIMITS: Limits = Limits { reserved: 64, ..Limits::of(128) };
+/// Members of other clusters that the log reports.
+const MAX_STRANGERS: usize = 64;
 /// Longest wait for a stranger to say who it is.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after `accept` failed, which it does when descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts for ever.
 pub(super) async fn accept(listener: Listener, tls: Option<Arc<ServerTls>>, shared: Weak<Shared>) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    loop {
-        let stream = match listener.accept().await {
-            Ok(stream) => stream,
-            Err(error) => {
-                tracing::warn!("cannot accept peers: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let (shared, tls, slots) = (shared.clone(), tls.clone(), slots.clone());
-        tokio::spawn(async move {
-            let peer = stream.peer();
-            if let Err(error) = serve(stream, tls, &slots, shared).await {
-                tracing::debug!("peer connection from {peer:?} ended: {error}");
-            }
-        });
-    }
+    let handler = |socket, ticket| serve(socket, ticket, tls.clone(), shared.clone());
+    Server::new("peers", LIMITS).accept(&listener, handler).await;
 }
 
 /// What somebody wants who has dialed.
@@ -85,17 +67,25 @@ async fn greet(
 }
 
 async fn serve(
-    stream: Socket,
+    socket: Socket,
+    ticket: Ticket,
     tls: Option<Arc<ServerTls>>,
-    slots: &Semaphore,
     weak: Weak<Shared>,
 ) -> io::Result<()> {
-    let Some(shared) = weak.upgrade() else { return Ok(()) };
-    let (mut stream, handshake, guest) = match shared.gate.pass(greet(stream, tls)).await? {
-        (stream, Wants::Peer(handshake), guest) => (stream, handshake, guest),
-        (stream, Wants::Web(first), _) => return shared.gate.pass(web::serve(first, stream, weak)).await,
+    let (mut stream, wants, guest) = ticket.handshake(socket, |socket| greet(socket, tls)).await?;
+    let Some(cluster_id) = weak.upgrade().map(|shared| shared.config.cluster_id) else { return Ok(()) };
+    let is_member = |peer: &Handshake| peer.cluster_id == cluster_id && peer.purpose != Purpose::Question;
+    let tier = if matches!(&wants, Wants::Peer(peer) if is_member(peer)) {
+        Tier::Privileged
+    } else {
+        Tier::Unranked
     };
-    let _slot = slots.try_acquire().map_err(|_| io::Error::other("too many connections"))?;
+    ticket.admit(&ticket.by_address(tier), &mut stream).await?;
+    let handshake = match wants {
+        Wants::Peer(handshake) => handshake,
+        Wants::Web(first) => return web::serve(first, stream, weak).await,
+    };
+    let Some(shared) = weak.upgrade() else { return Ok(()) };
     let mut verdict = shared.judge(&handshake);
     let mut hold = None;
     if verdict == Verdict::Welcome && handshake.purpose == Purpose::Snapshot {
@@ -189,7 +179,7 @@ impl Shared {
     /// a second, and one line says it all.
     fn is_new_stranger(&self, handshake: &Handshake) -> bool {
         let mut strangers = lock(&self.strangers);
-        strangers.len() < MAX_CONNECTIONS && strangers.insert((handshake.from, handshake.cluster_id))
+        strangers.len() < MAX_STRANGERS && strangers.insert((handshake.from, handshake.cluster_id))
     }
 
     /// Decides on a handshake, and makes it the current one of its peer.

@@ -25,14 +25,14 @@ use std::thread::JoinHandle;
 
 use proa_etcd_api::url::Url;
 use proa_etcd_replica::eraftpb::Message;
+use proa_net::listener::Listen;
 use proa_net::tls::ClientTls;
+use proa_net::tls::server::{PeerTls, ServerTls};
 use tokio::sync::watch;
 
 use crate::database::CopiedFile;
 use crate::lock;
 use frame::{Frame, Handshake, Purpose};
-use proa_net::listener::Listen;
-use proa_net::tls::server::{Gate, PeerTls, ServerTls};
 use queue::Queue;
 
 /// What peers bring.
@@ -117,8 +117,6 @@ struct Shared {
     has_met_original: AtomicBool,
     count: AtomicU64,
     receiving: Arc<AtomicBool>,
-    /// Those who have not said who they are.
-    gate: Gate,
     runtime: tokio::runtime::Handle,
     stop: watch::Sender<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -161,7 +159,6 @@ impl Peers {
             has_met_original: AtomicBool::new(false),
             count: AtomicU64::new(0),
             receiving: Arc::default(),
-            gate: Gate::default(),
             runtime: runtime.handle().clone(),
             stop,
             thread: Mutex::default(),

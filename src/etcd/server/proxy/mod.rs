@@ -21,6 +21,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::Duration;
 
 use http::HeaderMap;
 use proa_base::settings::Settings;
@@ -30,8 +31,11 @@ use proa_net::listener::Listen;
 use proa_net::tls::server::{ServerRules, ServerTls};
 use proa_net::tls::{ClientTls, TlsFiles, certificates, common_name};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
+use crate::ending::Ending;
+use crate::listen::Http2;
 use crate::relay::records::{self, Records};
 use crate::run::tell_systemd;
 use crate::self_signed::self_signed;
@@ -41,10 +45,13 @@ use members::Members;
 use namespace::Namespace;
 use registry::Registry;
 use renewals::Renewals;
-use serve::{Front, Port, Rules};
+use serve::{Front, Port};
 pub use settings::PROXY;
 use settings::listen_url;
 use watch::{Flows, Watches};
+
+/// How long requests under way delay the exit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `etcd grpc-proxy ...`: serves until it is told to stop.
 pub fn main(args: &[String]) -> ExitCode {
@@ -91,8 +98,9 @@ async fn run(settings: &Settings) -> io::Result<()> {
     let front = Arc::new(front(settings, &endpoints, files)?);
     let registry = front.registry.clone();
     let staying = tokio::spawn(registry.clone().stay());
+    let ((end, ending), mut served) = (Ending::new(), JoinSet::new());
     for (listener, tls, port) in listeners {
-        tokio::spawn(serve::serve(listener, tls, Arc::clone(&front), port));
+        served.spawn(serve::serve(listener, tls, Arc::clone(&front), port, ending.begun()));
     }
     // The words of etcd's proxy: there are programs that wait for them.
     tracing::info!("started gRPC proxy at {} for {}", settings.get("listen-addr"), endpoints.join(","));
@@ -104,7 +112,8 @@ async fn run(settings: &Settings) -> io::Result<()> {
         interrupted = tokio::signal::ctrl_c() => interrupted?,
     }
     staying.abort();
-    registry.leave().await;
+    end.begin();
+    let _ = tokio::join!(registry.leave(), tokio::time::timeout(DRAIN_TIMEOUT, served.join_all()));
     Ok(())
 }
 
@@ -142,18 +151,24 @@ fn front(settings: &Settings, endpoints: &[String], files: Option<TlsFiles>) -> 
         leader: Arc::clone(&leader),
         last: AtomicU64::new(0),
     };
-    let rules = Rules {
+    let http2 = Http2 {
         streams: settings.parsed::<u64>("max-concurrent-streams").try_into().unwrap_or(u32::MAX),
         ping_every: settings::interval(settings, "grpc-keepalive-interval"),
         ping_timeout: settings.duration("grpc-keepalive-timeout"),
+        ..Http2::default()
     };
+    let verifies_clients = settings.given("trusted-ca-file").is_some()
+        && (settings.given("cert-file").is_some() || settings.is_on("auto-tls"));
+    let is_plain = |text: &&String| !url::parse(text).is_ok_and(|url| url.encrypted);
+    let unauthenticated = endpoints.iter().filter(is_plain).filter(|_| !verifies_clients).cloned().collect();
     Ok(Front {
         watches: Arc::new(watches),
         renewals: Renewals::new(client.clone(), leader),
         forwarder: Forwarder { client, namespace, limits, seen: Arc::new(AtomicI64::new(0)) },
         registry,
         members,
-        rules,
+        http2,
+        unauthenticated,
     })
 }
 

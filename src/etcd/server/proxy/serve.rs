@@ -2,18 +2,13 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use proa_etcd_member::answers::{method_not_allowed, not_found, respond};
 use proa_net::Socket;
-use proa_net::listener::Listener;
-use proa_net::tls::Stream;
+use proa_net::listener::{Listener, Server, Ticket};
 use proa_net::tls::server::ServerTls;
-use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -26,25 +21,11 @@ use super::messages;
 use super::registry::Registry;
 use super::renewals::{KeepAlive, Renewals};
 use super::watch::Watches;
-use crate::authority::Filtered;
 use crate::grpc::deadline::Deadline;
 use crate::grpc::pb::watch_server::WatchServer;
-use crate::listen::{
-    ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, HEADER_TIMEOUT, MAX_CONNECTIONS, MAX_STREAMS, STREAM_WINDOW_BYTES,
-};
+use crate::listen::{CLIENT_LIMITS, Http2, METRICS_LIMITS, serve_http};
 use crate::metrics::{CONTENT_TYPE, Text};
-use crate::prompt::{Begun, Prompt};
-
-/// How connections are kept.
-#[derive(Clone, Copy, Debug)]
-pub struct Rules {
-    /// `--max-concurrent-streams`.
-    pub streams: u32,
-    /// `--grpc-keepalive-interval`.
-    pub ping_every: Option<Duration>,
-    /// `--grpc-keepalive-timeout`.
-    pub ping_timeout: Duration,
-}
+use crate::relay::exposure;
 
 /// All that a proxy serves.
 pub struct Front {
@@ -59,7 +40,9 @@ pub struct Front {
     /// Pages of the members.
     pub members: Members,
     /// How connections are kept.
-    pub rules: Rules,
+    pub http2: Http2,
+    /// The members that are asked without TLS on behalf of clients that show no certificate.
+    pub unauthenticated: Vec<String>,
 }
 
 /// What a listener is for.
@@ -71,58 +54,38 @@ pub enum Port {
     Pages,
 }
 
-/// Serves a listener for ever.
-pub async fn serve(listener: Listener, tls: Option<Arc<ServerTls>>, front: Arc<Front>, port: Port) {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS as usize));
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let connection = match listener.accept().await {
-            Ok(connection) => connection,
-            Err(error) => {
-                tracing::warn!("accepting clients: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let (front, tls) = (Arc::clone(&front), tls.clone());
-        tokio::spawn(async move {
-            if let Err(error) = serve_connection(connection, tls, front, port).await {
-                tracing::debug!("a client's connection ended: {error}");
-            }
-            drop(place);
-        });
-    }
+/// Serves a listener until `stop`, and then until its last connection is closed.
+pub async fn serve(
+    listener: Listener,
+    tls: Option<Arc<ServerTls>>,
+    front: Arc<Front>,
+    port: Port,
+    stop: impl Future<Output = ()>,
+) {
+    let server = match port {
+        Port::Clients => Server::new("clients", CLIENT_LIMITS),
+        Port::Pages => Server::new("metrics", METRICS_LIMITS),
+    };
+    let handler = |socket, ticket| serve_connection(socket, ticket, tls.clone(), Arc::clone(&front), port);
+    server.serve(listener, stop, handler).await;
 }
 
 async fn serve_connection(
-    connection: Socket,
+    socket: Socket,
+    ticket: Ticket,
     tls: Option<Arc<ServerTls>>,
     front: Arc<Front>,
     port: Port,
 ) -> io::Result<()> {
-    let connection = match tls {
-        None => Stream::Plain(connection),
-        Some(tls) => tls.accept(connection).await?.stream,
-    };
-    let Rules { streams, ping_every, ping_timeout } = front.rules;
-    let begun = Begun::default();
-    let connection = TokioIo::new(Filtered::new(Prompt::new(connection, begun.clone())));
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        begun.set();
+    let mut caller = ticket.authenticate(socket, tls.as_deref()).await?;
+    if port == Port::Clients {
+        exposure::guard(&mut caller.stream, &front.unauthenticated).await?;
+    }
+    serve_http(caller, &ticket, front.http2, |request| {
         let front = Arc::clone(&front);
-        async move { Ok::<_, std::convert::Infallible>(answer(&front, request, port).await) }
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(streams.min(MAX_STREAMS))
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(ping_every)
-        .keep_alive_timeout(ping_timeout);
-    builder.serve_connection(connection, service).await.map_err(io::Error::other)
+        async move { Ok(answer(&front, request, port).await) }
+    })
+    .await
 }
 
 async fn answer(front: &Arc<Front>, request: Request<Incoming>, port: Port) -> Response<Body> {

@@ -1,10 +1,9 @@
-//! TLS as a member speaks it to clients and to other members.
+//! The server side of TLS, with certificate files or a cluster key.
 //!
 //! Certificates, keys, CAs and revocations are read anew when their files
 //! change. No handshake is resumed: each one looks at the revocations as they
 //! are.
 
-mod gate;
 mod refused;
 mod suites;
 mod verify;
@@ -12,19 +11,17 @@ mod verify;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::Socket;
-use crate::tls::{ClientTls, Door, Fresh, Guest, HANDSHAKE_RECORD, Stream, TlsError, common_name, identity};
 use proa_key::Role;
 use rustls::server::NoServerSessionStorage;
 use rustls::{CommonState, ServerConfig};
 use tokio::io::AsyncWriteExt as _;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-pub use gate::Gate;
 use refused::Refusals;
+
+use crate::Socket;
+use crate::tls::{ClientTls, Door, Fresh, Guest, HANDSHAKE_RECORD, Stream, TlsError, common_name, identity};
 pub use suites::{Versions, check_suites, check_version};
 
 /// The common name in the certificate that a client has proved to have.
@@ -45,8 +42,6 @@ pub struct PeerTls {
 
 /// The store's own user who may do everything. Source: etcd's `rootUser`.
 const ROOT: &str = "root";
-/// Longest time of a handshake. A Raspberry Pi at full load needs one second.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// What somebody hears who speaks HTTP where TLS is wanted. Source: Go's `net/http`.
 const PLAIN_ANSWER: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
@@ -81,7 +76,6 @@ pub struct ServerRules {
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     way: Way,
-    gate: Arc<Gate>,
     refusals: Arc<Refusals>,
 }
 
@@ -122,6 +116,12 @@ impl Caller {
     }
 }
 
+impl From<Door> for ServerTls {
+    fn from(door: Door) -> Self {
+        Self::by(Way::Key(door))
+    }
+}
+
 impl ServerTls {
     /// Reads the files for the first time.
     ///
@@ -140,11 +140,11 @@ impl ServerTls {
     /// # Errors
     /// As [`Self::new`].
     pub fn closed(key_file: PathBuf, protocols: Vec<Vec<u8>>) -> Result<Self, TlsError> {
-        Door::new(key_file, protocols).map(|door| Self::by(Way::Key(door)))
+        Door::new(key_file, protocols).map(Self::from)
     }
 
     fn by(way: Way) -> Self {
-        Self { way, gate: Arc::default(), refusals: Arc::default() }
+        Self { way, refusals: Arc::default() }
     }
 
     /// Whether a cluster's key says who is let in, whatever the URLs of listeners say.
@@ -161,16 +161,13 @@ impl ServerTls {
         all
     }
 
-    /// Shakes hands, within the deadline; the longest one under way is given up
-    /// when there are too many.
+    /// Performs the handshake and logs a refusal. [`crate::listener::Ticket::handshake`] bounds it.
     ///
     /// # Errors
     /// What the connection or the client's certificate lacks.
     pub async fn accept(&self, stream: Socket) -> io::Result<Caller> {
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "tls: the handshake took too long");
         let from = stream.peer();
-        let shake = async { timeout(HANDSHAKE_TIMEOUT, self.shake(stream)).await.map_err(late)? };
-        let shaken = self.gate.pass(shake).await;
+        let shaken = self.shake(stream).await;
         if let (Err(error), Ok(from)) = (&shaken, from) {
             self.refusals.tell(from, error);
         }

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::tls::in_words;
 use rustls::{CertificateError, Error};
 
 use crate::lock;
+use crate::tls::in_words;
 
 /// One line in this time, however many dial: who is refused tries again ten times a
 /// second, and a flood must not fill the journal.

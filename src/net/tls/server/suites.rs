@@ -1,8 +1,9 @@
 //! Versions and cipher suites by etcd's names.
 
-use crate::tls::{TlsError, VERSIONS as ALL, provider as usual};
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
+
+use crate::tls::{TlsError, VERSIONS as ALL, provider as usual};
 
 /// Which versions of TLS are spoken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -25,6 +25,8 @@ const TURN_PAUSE: Duration = Duration::from_secs(60);
 const ERROR_PAUSE: Duration = Duration::from_secs(5);
 /// For the machine to go down once systemd has taken the order; then it is asked again.
 const DOWN_PAUSE: Duration = Duration::from_secs(60);
+/// How long FleetLock requests under way delay the exit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until SIGTERM or SIGINT. A lock that is held stays held: the next
 /// process goes on with it.
@@ -34,6 +36,7 @@ const DOWN_PAUSE: Duration = Duration::from_secs(60);
 pub async fn run(config: Config) -> Result<(), Error> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let stop = tokio::sync::watch::Sender::new(());
     if let Some(address) = config.fleetlock.clone() {
         let store = Arc::new(Store::new(&config.endpoints)?);
         let pass = Pass::of_machine().map_err(proa_etcd_client::Error::from)?;
@@ -41,7 +44,10 @@ pub async fn run(config: Config) -> Result<(), Error> {
             tokio::spawn(proa_etcd_client::identities::run(store.client.clone(), pass.file().to_owned()));
         }
         let door = pass.as_ref().map(Door::of).transpose();
-        tokio::spawn(fleetlock::serve(address, door.map_err(proa_etcd_client::Error::from)?, store));
+        let (door, mut stopped) = (door.map_err(proa_etcd_client::Error::from)?, stop.subscribe());
+        tokio::spawn(async move {
+            fleetlock::serve(address, door, store, async { stopped.changed().await.unwrap_or(()) }).await;
+        });
     }
     // Whoever started this may not listen; that changes nothing.
     let _ = notify("READY=1");
@@ -51,6 +57,8 @@ pub async fn run(config: Config) -> Result<(), Error> {
         _ = interrupt.recv() => {}
         result = watch(&config) => return result,
     }
+    stop.send_replace(());
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, stop.closed()).await;
     Ok(())
 }
 

@@ -1,34 +1,29 @@
 //! FleetLock over HTTP: machines of Fedora CoreOS use our lock.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{
-    body::{Bytes, Incoming},
-    server::conn::http1,
-    service::service_fn,
-};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::body::{Bytes, Incoming};
 use proa_net::{
     Socket, host,
-    tls::{Door, Stream},
+    listener::{Limits, Server, Ticket, http::serve_http1},
+    reject::{Reason, reject},
+    tls::{Door, server::ServerTls},
 };
 use proa_update_model::reboot::fleetlock::{
     MAX_BODY_BYTES, Refusal, Verdict, apply, client, judge, operation,
 };
-use tokio::{net::TcpListener, sync::Semaphore};
+use tokio::net::TcpListener;
 
 use super::{Error, Store, round::now_unix_s, store::forget};
 
 /// Open connections: a machine asks once in five minutes and closes.
-const MAX_CONNECTIONS: usize = 64;
+const LIMITS: Limits = Limits::of(256);
 /// A client that has not sent its whole request by then is let go of.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries to open the port: the address may be one that the machine gets later.
 const BIND_PAUSE: Duration = Duration::from_secs(5);
-/// After a failed accept (no file descriptors left), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Opens the port as soon as that can be done: this machine's own lock does not wait for it.
 async fn listen(address: &str) -> TcpListener {
@@ -49,49 +44,36 @@ async fn listen(address: &str) -> TcpListener {
     }
 }
 
-/// Answers requests at `address` until the task is dropped: to everybody, unless the cluster's
-/// key has made a `door`.
-pub async fn serve(address: String, door: Option<Door>, store: Arc<Store>) {
-    let listener = listen(&address).await;
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    loop {
-        let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        let (store, door) = (Arc::clone(&store), door.clone());
-        tokio::spawn(async move {
-            let let_in = let_in(stream.into(), door.as_ref());
-            let stream = match tokio::time::timeout(REQUEST_TIMEOUT, let_in).await {
-                Ok(Ok(stream)) => stream,
-                Ok(Err(error)) => return tracing::debug!("FleetLock refused a connection: {error}"),
-                Err(_) => return tracing::debug!("a client of FleetLock has not shaken hands in time"),
-            };
-            let service = service_fn(|request| answer(request, &store));
-            let served = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(REQUEST_TIMEOUT)
-                .serve_connection(TokioIo::new(stream), service);
-            if let Err(error) = served.await {
-                tracing::debug!("FleetLock connection ended: {error}");
-            }
-            drop(place);
-        });
-    }
+/// Answers requests at `address` until `stop`, and then those under way: to everybody, unless the
+/// cluster's key has made a `door`.
+pub async fn serve(address: String, door: Option<Door>, store: Arc<Store>, stop: impl Future<Output = ()>) {
+    let mut stop = std::pin::pin!(stop);
+    let listener = tokio::select! {
+        listener = listen(&address) => listener,
+        () = &mut stop => return,
+    };
+    let tls = door.map(ServerTls::from);
+    let handler = |socket, ticket| serve_connection(socket, ticket, tls.clone(), Arc::clone(&store));
+    Server::new("FleetLock", LIMITS).serve(listener.into(), stop, handler).await;
 }
 
-/// Who holds the lock keeps every machine from its updates.
-async fn let_in(stream: Socket, door: Option<&Door>) -> io::Result<Stream<Socket>> {
-    let Some(door) = door else { return Ok(Stream::Plain(stream)) };
-    let (stream, guest) = door.accept(stream).await?;
-    match guest.role.is_root() {
-        true => Ok(stream),
-        false => Err(io::Error::other(format!("role {} may not hold the lock", guest.role))),
+async fn serve_connection(
+    socket: Socket,
+    ticket: Ticket,
+    tls: Option<ServerTls>,
+    store: Arc<Store>,
+) -> io::Result<()> {
+    let mut caller = ticket.authenticate(socket, tls.as_ref()).await?;
+    // The holder of the lock keeps every machine from its updates.
+    if !caller.role.is_root() {
+        let text = format!("role {} may not hold the reboot lock; use an operator's identity", caller.role);
+        reject(&mut caller.stream, Reason::Forbidden, &text).await;
+        return Err(io::Error::other(text));
     }
+    serve_http1(caller, &ticket, None, |request| answer(request, &store)).await
 }
 
-async fn answer(request: Request<Incoming>, store: &Store) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn answer(request: Request<Incoming>, store: &Store) -> Response<Full<Bytes>> {
     let done = serve_one(request, store).await;
     let (status, body) = match done {
         Ok(()) => (200, String::new()),
@@ -101,7 +83,7 @@ async fn answer(request: Request<Incoming>, store: &Store) -> Result<Response<Fu
     *response.status_mut() =
         http::StatusCode::from_u16(status).unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
     response.headers_mut().insert(header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
-    Ok(response)
+    response
 }
 
 async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refusal> {

@@ -3,15 +3,17 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::Socket;
 use proa_etcd_api::url::{self, Address, HostPort, Url};
-use socket2::{Domain, SockAddr, SockFilter, SockRef, Type};
+use socket2::{Domain, SockAddr, SockFilter, SockRef, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
+
+use crate::Socket;
 
 /// Connections that wait to be accepted. Source: Go, which takes the system's
 /// `somaxconn`; 4096 since Linux 5.4.
@@ -19,6 +21,11 @@ const BACKLOG: i32 = 4096;
 /// How long a folder that another process has locked is waited for.
 const LOCK_TRIES: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
+/// TCP keep-alive: a client that vanished during a watch is dropped after 60 s + 6 × 10 s.
+const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(6);
 
 /// Drops TCP packets that have SYN and not ACK. Source: the kernel's
 /// `Documentation/networking/filter.rst`; a listener's filter sees packets from TCP's header on.
@@ -90,7 +97,7 @@ impl Listen {
                 }
                 socket.bind(&(*address).into())?;
                 socket.listen(BACKLOG)?;
-                TcpListener::from_std(socket.into()).map(Listener::Tcp)
+                TcpListener::from_std(socket.into()).map(Listener::from)
             }
             Address::Unix(path) => {
                 // Whoever finds a file deserted must not remove what another has made in
@@ -104,7 +111,8 @@ impl Listen {
                 socket.bind(&SockAddr::unix(path)?)?;
                 let file = SocketFile::of(path)?;
                 socket.listen(BACKLOG)?;
-                Ok(Listener::Unix { file: Some(file), listener: UnixListener::from_std(socket.into())? })
+                let kind = Kind::Unix(UnixListener::from_std(socket.into())?);
+                Ok(Listener { file: Some(file), kind, is_inherited: false })
             }
         }
     }
@@ -138,50 +146,81 @@ fn is_deserted(path: &Path) -> io::Result<bool> {
     Ok(dialed.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused))
 }
 
-/// Accepts connections until it is dropped.
+/// A listening socket: a TCP port or a unix socket.
 #[derive(Debug)]
-pub enum Listener {
-    /// On a port.
+pub struct Listener {
+    /// Dropped first: while somebody still listens, no other process replaces the file.
+    file: Option<SocketFile>,
+    kind: Kind,
+    is_inherited: bool,
+}
+
+#[derive(Debug)]
+enum Kind {
     Tcp(TcpListener),
-    /// On a unix socket.
-    Unix {
-        /// Removed first: while somebody still listens, no other replaces the file.
-        file: Option<SocketFile>,
-        /// The listener.
-        listener: UnixListener,
-    },
+    Unix(UnixListener),
+}
+
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Self {
+        Self { file: None, kind: Kind::Tcp(listener), is_inherited: false }
+    }
 }
 
 impl Listener {
-    /// Takes no connection that begins from now on. Those that have begun can still be accepted:
-    /// the system would reset them with the listener. Who knocks at a port hears nothing and
-    /// knocks again after a second, when the port is closed or another has it.
-    pub fn refuse_newcomers(&mut self) {
-        match self {
-            Self::Tcp(listener) => {
-                if let Err(error) = SockRef::from(&*listener).attach_filter(&NO_FIRST_PACKETS) {
-                    tracing::debug!("refusing new connections: {error}");
-                }
-            }
-            Self::Unix { file, .. } => *file = None,
+    /// Adopts a listening socket that outlives this process, as with systemd's socket activation.
+    ///
+    /// # Errors
+    /// The descriptor is no socket.
+    pub fn inherit(descriptor: OwnedFd) -> io::Result<Self> {
+        let socket = socket2::Socket::from(descriptor);
+        socket.set_nonblocking(true)?;
+        let kind = match socket.local_addr()?.is_unix() {
+            true => Kind::Unix(UnixListener::from_std(socket.into())?),
+            false => Kind::Tcp(TcpListener::from_std(socket.into())?),
+        };
+        Ok(Self { file: None, kind, is_inherited: true })
+    }
+
+    pub(super) fn is_inherited(&self) -> bool {
+        self.is_inherited
+    }
+
+    /// Enables TCP keep-alive, which accepted connections inherit.
+    pub(super) fn keep_connections_alive(&self) {
+        if let Kind::Tcp(listener) = &self.kind
+            && let Err(error) = SockRef::from(listener).set_tcp_keepalive(&KEEP_ALIVE)
+        {
+            tracing::debug!("cannot enable TCP keep-alive: {error}");
         }
     }
 
-    /// The next connection.
-    ///
-    /// # Errors
-    /// What the system says, as when descriptors run out.
-    pub async fn accept(&self) -> io::Result<Socket> {
-        match self {
-            Self::Tcp(listener) => listener.accept().await.map(|(stream, _)| stream.into()),
-            Self::Unix { listener, .. } => listener.accept().await.map(|(stream, _)| Socket::Unix(stream)),
+    /// Takes no connection that begins from now on. Those that have begun can still be accepted:
+    /// the system would reset them with the listener. Who knocks at a port hears nothing and
+    /// knocks again after a second, when the port is closed or another has it.
+    pub(super) fn refuse_newcomers(&mut self) {
+        self.file = None;
+        if let Kind::Tcp(listener) = &self.kind
+            && let Err(error) = SockRef::from(listener).attach_filter(&NO_FIRST_PACKETS)
+        {
+            tracing::debug!("refusing new connections: {error}");
         }
+    }
+
+    /// The next connection and its source address, which is loopback for a unix socket.
+    pub(super) async fn accept(&self) -> io::Result<(Socket, SocketAddr)> {
+        Ok(match &self.kind {
+            Kind::Tcp(listener) => listener.accept().await.map(|(stream, peer)| (stream.into(), peer))?,
+            Kind::Unix(listener) => {
+                (Socket::Unix(listener.accept().await?.0), (Ipv4Addr::LOCALHOST, 0).into())
+            }
+        })
     }
 }
 
 /// The file of a unix socket, removed when dropped.
 #[derive(Debug)]
-pub struct SocketFile {
+struct SocketFile {
     path: PathBuf,
     /// Device and inode: what others put in its place is theirs.
     identity: (u64, u64),
@@ -254,13 +293,13 @@ mod tests {
 
         let port: Listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into();
         let mut listener = port.bind().unwrap();
-        let Listener::Tcp(tcp) = &listener else { panic!("no port") };
+        let Kind::Tcp(tcp) = &listener.kind else { panic!("no port") };
         let address = tcp.local_addr().unwrap();
         let mut first = std::net::TcpStream::connect(address).unwrap();
         listener.refuse_newcomers();
         first.write_all(b"hello").unwrap();
         let mut bytes = [0; 5];
-        listener.accept().await.unwrap().read_exact(&mut bytes).await.unwrap();
+        listener.accept().await.unwrap().0.read_exact(&mut bytes).await.unwrap();
         assert_eq!(&bytes, b"hello");
         let late = std::net::TcpStream::connect_timeout(&address, Duration::from_millis(200));
         assert_eq!(late.unwrap_err().kind(), io::ErrorKind::TimedOut);

@@ -1,9 +1,9 @@
-//! A deadline for a client to say the first thing it wants.
+//! The timeout for a connection's first request.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,42 +17,51 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const PREFACE_START: u8 = b'P';
 const PREFACE_BYTES: usize = 24;
 
-/// Whether the first request was read; clones share it.
-#[derive(Clone, Debug, Default)]
-pub struct Begun(Arc<AtomicBool>);
+const NEVER: u8 = 0;
+const RECENT: u8 = 1;
+const EARLIER: u8 = 2;
 
-impl Begun {
-    /// The first request is there.
-    pub fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+/// Whether a connection has received requests, for its timeouts. Clones share the state.
+#[derive(Clone, Debug, Default)]
+pub struct Activity(Arc<AtomicU8>);
+
+impl Activity {
+    /// Records a request. Call it for each one; it is a single store.
+    #[inline]
+    pub fn note_request(&self) {
+        self.0.store(RECENT, Ordering::Relaxed);
     }
 
-    /// Whether it is.
-    pub fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+    pub(super) fn has_begun(&self) -> bool {
+        self.0.load(Ordering::Relaxed) != NEVER
+    }
+
+    /// Whether there was a request since the last call.
+    pub(super) fn take_recent(&self) -> bool {
+        self.0.compare_exchange(RECENT, EARLIER, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 }
 
 /// `S`, of which reading fails when the deadline passes before something began.
 #[derive(Debug)]
-pub struct Prompt<S> {
+pub struct FirstRequestTimeout<S> {
     stream: S,
-    begun: Begun,
+    activity: Activity,
     /// None once something has begun.
     deadline: Option<Pin<Box<Sleep>>>,
     first: Option<u8>,
     read: usize,
 }
 
-impl<S> Prompt<S> {
+impl<S> FirstRequestTimeout<S> {
     /// A connection of which nothing was read yet.
-    pub fn new(stream: S, begun: Begun) -> Self {
-        Self::with_deadline(stream, begun, DEADLINE)
+    pub fn new(stream: S, activity: Activity) -> Self {
+        Self::with_deadline(stream, activity, DEADLINE)
     }
 
-    fn with_deadline(stream: S, begun: Begun, deadline: Duration) -> Self {
+    fn with_deadline(stream: S, activity: Activity, deadline: Duration) -> Self {
         let deadline = Some(Box::pin(tokio::time::sleep(deadline)));
-        Self { stream, begun, deadline, first: None, read: 0 }
+        Self { stream, activity, deadline, first: None, read: 0 }
     }
 
     fn note(&mut self, bytes: &[u8]) {
@@ -61,13 +70,13 @@ impl<S> Prompt<S> {
         let has_preface = self.first == Some(PREFACE_START) && self.read >= PREFACE_BYTES;
         // `POST` and `PUT` begin with the same letter: they are cut off later,
         // by the deadline between two requests.
-        if has_preface || self.begun.get() {
+        if has_preface || self.activity.has_begun() {
             self.deadline = None;
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Prompt<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for FirstRequestTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -83,18 +92,21 @@ impl<S: AsyncRead + Unpin> AsyncRead for Prompt<S> {
             this.note(&buffer.filled()[before..]);
             return polled;
         }
-        if this.begun.get() {
+        if this.activity.has_begun() {
             this.deadline = None;
         } else if let Some(deadline) = &mut this.deadline
             && deadline.as_mut().poll(context).is_ready()
         {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "it asked for nothing in time")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for the first request",
+            )));
         }
         Poll::Pending
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Prompt<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for FirstRequestTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -134,12 +146,12 @@ mod tests {
     /// off in ten times the deadline.
     async fn is_cut(said: &[u8], has_begun: bool) -> bool {
         let (mut client, server) = tokio::io::duplex(100);
-        let begun = Begun::default();
+        let activity = Activity::default();
         let deadline = Duration::from_millis(20);
-        let mut server = Prompt::with_deadline(server, begun.clone(), deadline);
+        let mut server = FirstRequestTimeout::with_deadline(server, activity.clone(), deadline);
         client.write_all(said).await.unwrap();
         if has_begun {
-            begun.set();
+            activity.note_request();
         }
         let mut bytes = Vec::new();
         let read = tokio::time::timeout(deadline * 10, server.read_to_end(&mut bytes)).await;
