@@ -32,6 +32,8 @@ mod tests;
 mod write;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::eraftpb::{Entry, HardState};
 
@@ -140,6 +142,7 @@ pub struct Log<D: Disk = Files> {
     /// The last spare could not be made.
     low: bool,
     poisoned: bool,
+    steps: Arc<AtomicU64>,
     _lock: D::Lock,
 }
 
@@ -239,6 +242,7 @@ impl<D: Disk> Log<D> {
             batch: first,
             low: false,
             poisoned: false,
+            steps: Arc::default(),
             _lock: lock,
         };
         log.reserve()?;
@@ -286,6 +290,7 @@ impl<D: Disk> Log<D> {
             batch: Vec::new(),
             low: false,
             poisoned: false,
+            steps: Arc::default(),
             _lock: lock,
         };
         // A full disk is met by refusing writes, not by refusing to start.
@@ -351,6 +356,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`LogError::Gap`] when `index` is after the end. As [`Log::append`] otherwise.
     pub fn compact(&mut self, index: u64) -> Result<(), LogError> {
+        self.count_step();
         let done = self.guarded(|log| {
             let Marker { index: first, .. } = log.terms.marker();
             if index > log.terms.last() {
@@ -433,6 +439,16 @@ impl<D: Disk> Log<D> {
         let reserved_bytes = self.live_room().unwrap_or(0) as u64 + spares;
         let low = self.low || disk_bytes < self.options.keep_free_bytes;
         Ok(Room { reserved_bytes, disk_bytes, low })
+    }
+
+    /// A counter that grows with each step on the disk. An append may wait behind several, as when
+    /// segments are rotated or recycled: this tells a slow disk from a stalled one.
+    pub fn steps(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.steps)
+    }
+
+    fn count_step(&self) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The index before the first entry that the log still holds.

@@ -92,6 +92,7 @@ impl<D: Disk> Log<D> {
             None => Making::begin(&self.disk, &self.dir, segment_bytes, keep_free_bytes)?,
         };
         let made = making.go_on(&self.disk, most_bytes)?;
+        self.count_step();
         let is_made = made.is_some();
         self.spares.extend(made);
         self.making = (!is_made).then_some(making);
@@ -122,6 +123,7 @@ impl<D: Disk> Log<D> {
         }
         let chain = batch.commit(end.header.salt, end.next_batch, end.offset);
         segment::append(&self.disk, &mut self.live, &self.batch)?;
+        self.count_step();
 
         let offset = end.offset + self.batch.len();
         self.live.end = End { offset, chain, next_batch: end.next_batch + 1, ..end };
@@ -147,6 +149,7 @@ impl<D: Disk> Log<D> {
             previous_chain: before.chain,
         };
         let file = segment::start(&self.disk, &self.dir, &spare, header.sequence, &header.encode())?;
+        self.count_step();
         self.spans.push(Span { sequence: header.sequence, last_index: 0 });
         self.live = Live {
             file,
@@ -169,7 +172,7 @@ impl<D: Disk> Log<D> {
     pub(super) fn recycle(&mut self, count: usize) -> Result<(), LogError> {
         let live = self.spans.len() - count;
         let most_spares = self.options.spares.max(self.options.kept_files.saturating_sub(live));
-        for span in self.spans.drain(..count) {
+        for span in self.spans.drain(..count).collect::<Vec<_>>() {
             let live = segment::live_path(&self.dir, span.sequence);
             let spare = segment::spare_path(&self.dir, span.sequence);
             let size = self.disk.size_bytes(&live);
@@ -180,6 +183,7 @@ impl<D: Disk> Log<D> {
                 segment::remove(&self.disk, &live)?;
             }
             segment::sync_dir(&self.disk, &self.dir)?;
+            self.count_step();
         }
         Ok(())
     }

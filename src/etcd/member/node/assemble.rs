@@ -78,7 +78,7 @@ pub(super) fn share<D: Disk, S>(
         is_view_newest: AtomicBool::new(false),
         pace: Pace::default(),
         is_disk_low: AtomicBool::new(false),
-        storage: super::degraded::Signals::default(),
+        storage: super::degraded::Signals::new(booted.log.steps()),
         is_ending: AtomicBool::new(false),
         threads: Mutex::default(),
         // etcd's own: 5 s for the disk and two elections.

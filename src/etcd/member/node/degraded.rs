@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -42,6 +42,8 @@ const MAX_SNAPSHOT_BACKOFF: u64 = 64;
 
 /// What the other threads and the raft thread tell each other about storage.
 pub(super) struct Signals {
+    /// See [`crate::log::Log::steps`].
+    log_steps: Arc<AtomicU64>,
     /// Usable bytes on the database's file system.
     pub(super) free_bytes: AtomicU64,
     /// The log cannot grow, and its preallocated space is nearly used up.
@@ -54,9 +56,10 @@ pub(super) struct Signals {
     essential_prefixes: OnceLock<Vec<String>>,
 }
 
-impl Default for Signals {
-    fn default() -> Self {
+impl Signals {
+    pub(super) fn new(log_steps: Arc<AtomicU64>) -> Self {
         Self {
+            log_steps,
             free_bytes: AtomicU64::new(u64::MAX),
             is_log_exhausted: AtomicBool::new(false),
             last_tick: Mutex::new(Instant::now()),
@@ -65,9 +68,7 @@ impl Default for Signals {
             essential_prefixes: OnceLock::new(),
         }
     }
-}
 
-impl Signals {
     /// Whether the disk has room for a flush of the database.
     pub(super) fn can_flush(&self) -> bool {
         self.free_bytes.load(Relaxed) >= FLUSH_BYTES
@@ -112,7 +113,7 @@ impl Core {
             standing: self.replica.standing(),
             voters: &self.replica.voters(),
             log: Progress {
-                done: synced,
+                done: synced + self.shared.storage.log_steps.load(Relaxed),
                 is_pending: self.replica.writes_in_flight() > 0,
                 is_lengthy: self.storage.install > synced,
             },
