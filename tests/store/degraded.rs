@@ -132,7 +132,8 @@ fn wait_until_healthy(member: &Member) {
 /// Asserts that a run of writes through `member` succeeds within [`FAILOVER`]. A single one proves
 /// nothing: a leader with a hung disk still gets its first two committed.
 fn assert_accepts_writes(member: &Member) {
-    let (begun, client) = (Instant::now(), Client::connect(&[member.client_url.clone()]).unwrap());
+    let (begun, client) =
+        (Instant::now(), Client::connect(std::slice::from_ref(&member.client_url)).unwrap());
     runtime().block_on(async {
         let mut in_a_row = 0;
         while in_a_row < 5 {

@@ -66,7 +66,7 @@ fn run(members: &[Member], ticks: u64) -> Outcome {
 #[test]
 #[rustfmt::skip]
 fn a_leader_hands_over_only_to_a_better_member() {
-    let cases: [(&str, &[Member], Option<(u64, u64)>); 12] = [
+    let cases: [(&str, &[Member], _); 12] = [
         ("healthy",                  &[WELL, WELL, WELL],                      None),
         ("log hangs",                &[HANGS, WELL, WELL],                     Some((20, 2))),
         ("applier hangs",            &[ApplierHangs, Has(Low), WELL],          Some((20, 3))),
@@ -109,7 +109,7 @@ fn a_stall_is_reported_even_if_the_member_cannot_withdraw() {
 #[rustfmt::skip]
 fn growth_is_refused_only_without_a_majority_that_has_space() {
     // Whether the last member is paused, and the shortage as it knows it.
-    let cases: [(&str, &[Member], bool, Option<(u64, DiskSpace)>); 9] = [
+    let cases: [(&str, &[Member], bool, _); 9] = [
         ("one low",            &[WELL, WELL, Has(Low)],           false, None),
         ("one full",           &[WELL, WELL, Has(Full)],          true,  None),
         ("older leader",       &[Old, WELL, Has(Full)],           true,  None),

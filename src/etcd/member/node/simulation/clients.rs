@@ -218,6 +218,9 @@ impl World {
 
     fn tell_client(&mut self, operation: usize, told: Told) {
         self.counts.answers += 1;
+        if matches!(told, Told::Written(_)) {
+            self.liveness.acknowledged = self.now;
+        }
         let operation_ended = &mut self.operations[operation];
         operation_ended.told = told;
         operation_ended.ended = self.clients.moment();

@@ -54,6 +54,10 @@ impl World {
                 self.machines[machine].apply_us = apply_us;
                 self.after(us, Event::Recover { at: machine });
             }
+            Fault::Disk { machine, fault, us } => {
+                let machine = self.aim(machine);
+                self.liveness.disk_faults.insert((machine, fault), self.now + us);
+            }
             Fault::Pause { machine, us } => {
                 let machine = self.aim(machine);
                 self.machines[machine].paused_until = self.now + us;
@@ -99,6 +103,7 @@ impl World {
     /// They do not.
     pub(super) fn make_peace(&mut self) -> Result<(), String> {
         self.calm = true;
+        self.liveness.disk_faults.clear();
         self.note(|| "peace".to_owned());
         let links: Vec<(usize, usize)> = self.links.keys().copied().collect();
         for (from, to) in links {

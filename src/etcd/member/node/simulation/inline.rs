@@ -9,6 +9,7 @@ use proa_etcd_replica::eraftpb::Entry;
 use super::Planted;
 use super::database::SimDatabase;
 use super::disk::SimDisk;
+use super::plan::DiskFault;
 use super::process::{USUAL_APPLY_US, USUAL_DISK_US};
 use super::random::Random;
 use super::world::World;
@@ -25,6 +26,7 @@ pub(super) struct InlineState {
     /// Inline work takes no virtual time, so slow work is left to the workers.
     is_disk_slow: bool,
     is_apply_slow: bool,
+    is_stalled: bool,
     /// The power fails during the next inline write.
     is_doomed: bool,
     /// The power has failed: the rest of the turn does not happen.
@@ -36,7 +38,7 @@ pub(super) struct InlineState {
 
 impl InlineState {
     fn is_busy(&mut self) -> bool {
-        self.random.chance(self.busy_permille)
+        self.is_stalled || self.random.chance(self.busy_permille)
     }
 }
 
@@ -61,6 +63,7 @@ pub(super) fn observe(
         random,
         is_disk_slow: false,
         is_apply_slow: false,
+        is_stalled: false,
         is_doomed: false,
         has_lost_power: false,
         writes: 0,
@@ -126,6 +129,8 @@ impl World {
             let mut state = lock(&process.inline);
             state.is_disk_slow = machine.disk_us > USUAL_DISK_US;
             state.is_apply_slow = machine.apply_us > USUAL_APPLY_US;
+            state.is_stalled =
+                self.has_disk_fault(at, &[DiskFault::LogStalled, DiskFault::ApplyStalled, DiskFault::Hung]);
             state.is_doomed = machine.doomed.is_some();
             self.counts.inline_writes += std::mem::take(&mut state.writes);
             (std::mem::take(&mut state.applied), state.has_lost_power)

@@ -7,7 +7,8 @@
 //! that loses what was not flushed, a network that stalls and breaks, clocks
 //! that differ, machines that crash, members that come and go. While clients
 //! and watchers use the cluster, laws are held at every step: one leader a
-//! term, one entry an index, one state an index. At the end all members agree,
+//! term, one entry an index, one state an index, and a healthy majority
+//! makes progress ([`liveness`]). At the end all members agree,
 //! and what clients and watchers saw must be what one store could have shown
 //! ([`history`], [`watching`]).
 //!
@@ -23,12 +24,14 @@
 mod admin;
 mod clients;
 mod database;
+mod degraded;
 mod disk;
 mod elections;
 mod faults;
 mod history;
 mod inline;
 mod laws;
+mod liveness;
 mod network;
 mod plan;
 mod process;
@@ -57,6 +60,8 @@ enum Planted {
     TornTailCutTooFar,
     /// A membership change is applied again after a crash.
     ConfChangeTwice,
+    /// A member never notices that its disk is stalled.
+    StallUnnoticed,
     /// A reader fills the read cache from a snapshot that lacks the last writes.
     CacheFilledFromOldSnapshot,
     /// The raft thread acknowledges an inline write without syncing it.

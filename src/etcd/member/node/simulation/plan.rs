@@ -15,6 +15,23 @@ pub(super) struct Scale {
     pub(super) snapshot_count: u64,
 }
 
+/// How a disk fails without an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DiskFault {
+    /// Writes to the log do not return.
+    LogStalled,
+    /// Writes to the database do not return.
+    ApplyStalled,
+    /// Neither do.
+    Hung,
+    /// There is no free space.
+    Full,
+}
+
+impl DiskFault {
+    pub(super) const ALL: [Self; 4] = [Self::LogStalled, Self::ApplyStalled, Self::Hung, Self::Full];
+}
+
 /// What befalls the cluster.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
@@ -32,6 +49,8 @@ pub(super) enum Fault {
     SlowDisk { machine: usize, disk_us: u64, us: u64 },
     /// Applying is slow.
     SlowApply { machine: usize, apply_us: u64, us: u64 },
+    /// A disk is stalled or full.
+    Disk { machine: usize, fault: DiskFault, us: u64 },
     /// The whole machine stands still.
     Pause { machine: usize, us: u64 },
     /// Leadership is handed over.
@@ -56,6 +75,7 @@ pub(super) struct Plan {
     /// When clients and faults stop.
     pub(super) end_us: u64,
     pub(super) faults: Vec<(u64, Fault)>,
+    pub(super) checks_liveness: bool,
 }
 
 impl Plan {
@@ -90,7 +110,20 @@ impl Plan {
             at += random.below(2 * gap_us);
         }
         let (clients, watchers) = (random.between(2, 9) as usize, random.between(1, 5) as usize);
-        Self { seed, members, machines, clients, watchers, scale, end_us, faults }
+        Self { seed, members, machines, clients, watchers, scale, end_us, faults, checks_liveness: false }
+    }
+
+    /// The same run with the liveness check and up to three stalled or full disks.
+    pub(super) fn with_disk_faults(mut self) -> Self {
+        let mut random = Random::new(self.seed ^ 0xd15c);
+        for _ in 0..random.below(4) {
+            let machine = random.below(self.members as u64) as usize;
+            let fault = *random.pick(&DiskFault::ALL).expect("not empty");
+            let us = random.between(100, 25_000) * MS;
+            self.faults.push((random.between(SECOND, self.end_us), Fault::Disk { machine, fault, us }));
+        }
+        self.faults.sort_by_key(|(time, _)| *time);
+        Self { checks_liveness: true, ..self }
     }
 }
 

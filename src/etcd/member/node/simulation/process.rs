@@ -12,6 +12,7 @@ use proa_etcd_api::command::{Command, Proposal};
 use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_api::mvccpb::Event;
 use proa_etcd_replica::eraftpb::ConfState;
+use proa_etcd_replica::health::Monitor;
 use proa_etcd_replica::{Position, Write};
 use proa_etcd_store::{MemView, Reply};
 use prost::Message as _;
@@ -198,6 +199,9 @@ impl Machine {
         let mut threads = assembled.map_err(|error| refused(error.to_string()))?;
         let inline = inline::observe(&mut threads, random.word(), planted);
         lock(&threads.applier).publish();
+        if planted == Some(Planted::StallUnnoticed) {
+            threads.core.storage.monitor = Monitor::new(identity.member_id, u32::MAX.into());
+        }
         threads.core.begin();
         let began_at = shared.view.get().head.revision;
         self.process = Some(Process {

@@ -56,6 +56,11 @@ fn keep_panics() {
     }));
 }
 
+/// The plan of a seed. A planted bug is found sooner in a run that no disk holds up.
+fn plan_of(seed: u64, planted: Option<Planted>) -> Plan {
+    if planted.is_some() { Plan::new(seed) } else { Plan::new(seed).with_disk_faults() }
+}
+
 /// Runs a plan to its end.
 fn run(plan: &Plan, planted: Option<Planted>, traced: bool) -> Result<Counts, Failure> {
     let mut world = World::new(plan.clone(), planted, traced);
@@ -133,7 +138,7 @@ fn shrink(plan: &Plan, planted: Option<Planted>) -> (Plan, Failure) {
 
 /// Prints a failure so that it can be understood and had again, and fails.
 fn report(seed: u64, planted: Option<Planted>) -> ! {
-    let plan = Plan::new(seed);
+    let plan = plan_of(seed, planted);
     let law = run(&plan, planted, false).expect_err("a seed fails every time").law;
     let (least, failure) = shrink(&plan, planted);
     eprintln!("seed {seed} breaks a law: {law}");
@@ -178,7 +183,7 @@ fn fresh_seeds_break_no_law() {
     let live = || {
         while began.elapsed() < patience || next.load(Ordering::Relaxed) == first {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            match run(&Plan::new(seed), None, false) {
+            match run(&plan_of(seed, None), None, false) {
                 Ok(counts) => lock(&sums).add(&counts),
                 Err(failure) => {
                     eprintln!("seed {seed} breaks a law: {}", failure.law);
@@ -219,7 +224,7 @@ fn one_seed() {
         let found = PLANTED.into_iter().find(|planted| format!("{planted:?}") == name);
         found.unwrap_or_else(|| panic!("PROA_PLANTED={name}: it must be one of {PLANTED:?}"))
     });
-    match run(&Plan::new(seed), planted, false) {
+    match run(&plan_of(seed, planted), planted, false) {
         Ok(counts) => eprintln!("seed {seed} breaks no law: {counts:?}"),
         Err(_) => report(seed, planted),
     }
@@ -229,8 +234,8 @@ fn one_seed() {
 fn a_seed_is_the_same_run_every_time() {
     keep_panics();
     for seed in 1..4 {
-        let once = run(&Plan::new(seed), None, true).map(|counts| format!("{counts:?}"));
-        let again = run(&Plan::new(seed), None, true).map(|counts| format!("{counts:?}"));
+        let once = run(&plan_of(seed, None), None, true).map(|counts| format!("{counts:?}"));
+        let again = run(&plan_of(seed, None), None, true).map(|counts| format!("{counts:?}"));
         assert_eq!(once.map_err(|it| (it.law, it.trace)), again.map_err(|it| (it.law, it.trace)), "{seed}");
     }
 }

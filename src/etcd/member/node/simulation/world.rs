@@ -11,8 +11,9 @@ use proa_etcd_store::{Head, MemView};
 
 use super::clients::Clients;
 use super::history::Operation;
+use super::liveness::Liveness;
 use super::network::{Link, Parcel};
-use super::plan::{MS, Plan, SECOND};
+use super::plan::{DiskFault, MS, Plan, SECOND};
 use super::process::{Machine, USUAL_APPLY_US, USUAL_DISK_US, cut_power};
 use super::queue::Scheduled;
 use super::random::Random;
@@ -44,6 +45,7 @@ pub(super) enum Event {
     Impatient { client: usize, operation: usize },
     Watch(usize),
     Admin,
+    Liveness,
 }
 
 /// The same configuration, in the same words.
@@ -77,6 +79,7 @@ pub(super) struct World {
     pub(super) counts: Counts,
     /// The last read request of each member, for [`Planted::ReadContextReused`].
     pub(super) contexts: BTreeMap<u64, bytes::Bytes>,
+    pub(super) liveness: Liveness,
     pub(super) calm: bool,
     pub(super) trace: Option<Vec<String>>,
 }
@@ -102,6 +105,7 @@ impl World {
             operations: Vec::new(),
             counts: Counts::default(),
             contexts: BTreeMap::new(),
+            liveness: Liveness::default(),
             calm: false,
             trace: traced.then(Vec::new),
         };
@@ -133,6 +137,9 @@ impl World {
             self.at(SECOND, Event::Watch(watcher));
         }
         self.at(SECOND, Event::Admin);
+        if self.plan.checks_liveness {
+            self.at(SECOND, Event::Liveness);
+        }
     }
 
     /// Schedules an event at a time.
@@ -179,6 +186,7 @@ impl World {
                         return Ok(());
                     }
                     self.after(100 * self.machines[at].clock_permille, Event::Tick { at, life });
+                    self.measure_disk(at);
                     return self.tick(at);
                 }
             }
@@ -202,7 +210,7 @@ impl World {
             }
             Event::Written { at, life } => {
                 if self.is_alive(at, life) {
-                    if let Some(later) = self.pause(at) {
+                    if let Some(later) = self.stall(at, DiskFault::LogStalled) {
                         self.at(later, Event::Written { at, life });
                         return Ok(());
                     }
@@ -219,7 +227,7 @@ impl World {
             }
             Event::Applied { at, life } => {
                 if self.is_alive(at, life) {
-                    if let Some(later) = self.pause(at) {
+                    if let Some(later) = self.stall(at, DiskFault::ApplyStalled) {
                         self.at(later, Event::Applied { at, life });
                         return Ok(());
                     }
@@ -251,6 +259,7 @@ impl World {
             Event::Impatient { client, operation } => self.give_up(client, operation),
             Event::Watch(watcher) => self.watch(watcher)?,
             Event::Admin => return self.admin(),
+            Event::Liveness => return self.check_liveness(),
         }
         Ok(())
     }
