@@ -96,37 +96,47 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn every_view_reads_what_was_newest_when_it_was_taken(
-        steps in prop::collection::vec(step(), 1..100),
-        sizes in prop::array::uniform2(prop::sample::select(vec![0, 2 << 10, 1 << 20])),
-        starts_empty in any::<bool>(),
-    ) {
-        let mut model = MemView::default();
-        let stored = if starts_empty { Writes::default() } else { batch(&model, 1, &[(1, Some(9))]) };
+/// Runs the steps over a cold cache, and compares every read with a model.
+fn check_steps(database: &Database, steps: Vec<Step>, options: CacheOptions, starts_empty: bool) {
+    let mut model = MemView::default();
+    let mut reset = Writes::default();
+    database.snapshot().keys(b"", b"\xFF").for_each(|key| reset.delete(key));
+    database.write(&reset);
+    if !starts_empty {
+        let stored = batch(&model, 1, &[(1, Some(9))]);
+        database.write(&stored);
         model.apply(&stored);
-        let (database, _dir) = cached(&stored, options(sizes[0], sizes[1]));
-        let mut views = vec![(database.snapshot(), model.clone())];
-        for (revision, step) in (2..).zip(steps) {
-            match step {
-                Step::Write(changes) => {
-                    let writes = batch(&model, revision, &changes);
-                    database.write(&writes);
-                    model.apply(&writes);
-                    views.push((database.snapshot(), model.clone()));
-                }
-                Step::Read(key, index) => {
-                    for (view, model) in [index.get(&views), views.last().unwrap()] {
-                        check(view, model, key, revision / 2);
-                    }
-                }
-                Step::WarmUp => drop(database.warm_up(1)),
+    }
+    let database = Cached::new(database.clone(), options);
+    let mut views = vec![(database.snapshot(), model.clone())];
+    for (revision, step) in (2..).zip(steps) {
+        match step {
+            Step::Write(changes) => {
+                let writes = batch(&model, revision, &changes);
+                database.write(&writes);
+                model.apply(&writes);
+                views.push((database.snapshot(), model.clone()));
             }
+            Step::Read(key, index) => {
+                for (view, model) in [index.get(&views), views.last().unwrap()] {
+                    check(view, model, key, revision / 2);
+                }
+            }
+            Step::WarmUp => drop(database.warm_up(1)),
         }
     }
+}
+
+#[test]
+fn every_view_reads_what_was_newest_when_it_was_taken() {
+    // One database for all cases: opening and closing it takes many syncs.
+    let dir = tempdir().unwrap();
+    let database = Database::open(&dir.path().join("db"), DatabaseOptions::default()).unwrap();
+    let size = || prop::sample::select(vec![0, 2 << 10, 1 << 20]);
+    let config = ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() };
+    proptest!(config, |(steps in prop::collection::vec(step(), 1..100), heads in size(), others in size(), empty in any::<bool>())| {
+        check_steps(&database, steps, options(heads, others), empty);
+    });
 }
 
 /// Sets its flag when dropped, so that a thread that fails stops the others.

@@ -267,14 +267,21 @@ fn find(planted: Planted) {
 fn single_members_write_and_apply_inline_and_break_no_law() {
     keep_panics();
     let mut sums = Counts::default();
-    for plan in (1..).map(Plan::new).filter(|plan| plan.members == 1).take(12) {
+    for mut plan in (1..).map(Plan::new).filter(|plan| plan.members == 1).take(12) {
+        // So that writes overlap, and the power fails during some of them.
+        let crash = |second| (second * SECOND, Fault::Crash { machines: vec![0], down_us: SECOND / 100 });
+        plan.faults.extend((3..plan.end_us / SECOND).step_by(5).map(crash));
+        plan.clients = 16;
         match run(&plan, None, false) {
             Ok(counts) => sums.add(&counts),
-            Err(_) => report(plan.seed, None),
+            Err(failure) => {
+                eprintln!("plan {} with more crashes and clients breaks a law: {}", plan.seed, failure.law);
+                panic!("{}", failure.law);
+            }
         }
     }
     eprintln!("{sums:?}");
-    assert!(sums.inline_writes > 500 && sums.inline_entries > 500 && sums.torn_inline_writes > 0, "{sums:?}");
+    assert!(sums.inline_writes > 500 && sums.inline_entries > 500 && sums.torn_inline_writes > 3, "{sums:?}");
 }
 
 /// Its reads ask nobody, and must not come before what it had answered is there again.
