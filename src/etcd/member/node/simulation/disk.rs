@@ -151,9 +151,9 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Replaces the planted bug, and returns the one before.
-    pub(super) fn plant(&self, planted: Option<Planted>) -> Option<Planted> {
-        std::mem::replace(&mut lock(&self.0).planted, planted)
+    /// Forgets that the running job synced anything, for [`Planted::InlineWriteNotSynced`].
+    pub(super) fn drop_syncs(&self) {
+        lock(&self.0).job.retain(|op| !matches!(op, Op::Sync { .. }));
     }
 
     /// A job of the log writer begins: the one before it is over.

@@ -91,11 +91,9 @@ impl Inline for Observed {
             return self.production.write(write);
         }
         self.disk.begin();
-        let skips_sync = self.planted == Some(Planted::InlineWriteNotSynced);
-        let before = skips_sync.then(|| self.disk.plant(Some(Planted::AckBeforeFsync)));
         let written = self.production.write(write);
-        if let Some(before) = before {
-            self.disk.plant(before);
+        if self.planted == Some(Planted::InlineWriteNotSynced) {
+            self.disk.drop_syncs();
         }
         state.writes += u64::from(written.is_ok());
         state.has_lost_power = state.is_doomed;

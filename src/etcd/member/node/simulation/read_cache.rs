@@ -100,11 +100,12 @@ fn after_versions(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// Everything that the cache can answer about one of [`written_keys`].
-fn read(view: &dyn View, key: &[u8]) -> Vec<Vec<u8>> {
+fn read(view: &dyn View, key: &[u8]) -> Vec<String> {
+    let text = |bytes: Vec<u8>| bytes.escape_ascii().to_string();
     if key.starts_with(NODES[0]) {
-        return view.get(key).into_iter().collect();
+        return view.get(key).into_iter().map(text).collect();
     }
     let end = after_versions(key);
     let found = [view.first_head(key, &end), view.first(key, &end)];
-    found.into_iter().flatten().flat_map(|(key, record)| [key, record]).collect()
+    found.into_iter().flatten().flat_map(|(key, record)| [key, record]).map(text).collect()
 }

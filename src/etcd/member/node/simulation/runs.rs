@@ -253,7 +253,9 @@ fn planted_bugs_are_found() {
 
 /// Runs seeds until one fails with the bug.
 fn find(planted: Planted) {
-    for seed in 1..=PLANTED_SEEDS {
+    // Only a single member writes inline.
+    let can_show = |seed: &u64| planted != Planted::InlineWriteNotSynced || Plan::new(*seed).members == 1;
+    for seed in (1..=PLANTED_SEEDS).filter(can_show) {
         if let Err(Failure { law, .. }) = run(&Plan::new(seed), Some(planted), false) {
             let law: String = law.chars().take(160).collect();
             return eprintln!("{planted:?} is found at seed {seed}: {law}");
