@@ -59,7 +59,9 @@ fn write(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         text => text?,
     };
-    file::replace(&file, with_addresses(&known, outer, inner).as_bytes())
+    let wanted = with_addresses(&known, outer, inner);
+    // fleetd waits for this at each start, even if the disk hangs.
+    if wanted == known { Ok(()) } else { file::replace(&file, wanted.as_bytes()) }
 }
 
 /// The file's other lines, and then these addresses.

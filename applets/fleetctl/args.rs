@@ -171,7 +171,7 @@ pub struct ListMachines {
     /// no header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// columns, parted by commas: machine,ip,metadata,state
+    /// columns, parted by commas: machine,ip,metadata,state,reason
     #[argh(option)]
     pub fields: Option<String>,
     /// print JSON: a list of objects with these fields

@@ -28,7 +28,9 @@ pub async fn machines(remote: &Remote, args: &ListMachines) -> Result<(), Error>
     if args.json {
         return document(&json::machines(&remote.machines().await?, args.fields.as_deref())?);
     }
-    print(&view::list_machines(&remote.machines().await?, fields, style)?)?;
+    let machines = remote.machines().await?;
+    let fields = args.fields.clone().unwrap_or_else(|| view::default_machine_fields(&machines));
+    print(&view::list_machines(&machines, &fields, style)?)?;
     if remote.is_open() && !args.no_legend {
         eprintln!("This cluster is open: who reaches its machines is root on them. `proa-key` closes it.");
     }

@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod cluster;
+mod degraded;
 mod original;
 mod quadlet;
 mod queued_jobs;

@@ -12,6 +12,7 @@ use std::{
 
 use proa_fleet_model::{
     agent::{self, Action, ActiveState, Desired, Have, LoadState, Observed, Why},
+    health::{Fault, Progress},
     quadlet::is_container,
     registry::{Millis, ScheduleRecord, StateRecord},
     unit_file::UnitHash,
@@ -20,12 +21,14 @@ use proa_fleet_model::{
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
+    health::Monitor,
     journal::{self, Scope},
     quadlet::{self, Generator},
     reporter::States,
     schedule::Schedule,
     systemd::{self, Systemd, UnitStatus},
     units_dir::{self, OnDisk, UnitsDir},
+    watchdog,
 };
 
 /// Signals are hints: this is how late the truth can be seen without one.
@@ -48,6 +51,17 @@ enum Error {
     Quadlet(#[from] quadlet::Error),
 }
 
+impl Error {
+    /// The machine's fault, if the error is not about a single unit.
+    fn fault(&self) -> Option<Fault> {
+        match self {
+            Self::Systemd(systemd::Error::Unavailable { .. }) => Some(Fault::Systemd),
+            Self::Files(error) => Some(Fault::UnitsDirectory(error.to_string())),
+            Self::Systemd(systemd::Error::Refused { .. }) | Self::Quadlet(_) => None,
+        }
+    }
+}
+
 /// One machine's agent.
 pub struct Agent {
     systemd: Systemd,
@@ -62,6 +76,11 @@ pub struct Agent {
     complaints: BTreeMap<UnitName, (Option<UnitHash>, Option<String>)>,
     scope: Scope,
     seen: BTreeMap<UnitName, ([String; 3], Millis)>,
+    monitor: Monitor,
+    /// Since when starts have been waiting for a disk probe.
+    starts_waiting_since: Option<Instant>,
+    /// Units that were first started while the machine was degraded, and whether each is failing now.
+    on_trial: BTreeMap<UnitName, bool>,
 }
 
 /// A unit whose last step did not succeed.
@@ -89,12 +108,27 @@ impl Agent {
         generator: Generator,
         schedule: watch::Receiver<Option<Arc<Schedule>>>,
         states: watch::Sender<Option<Arc<States>>>,
+        monitor: Monitor,
     ) -> Self {
         let scope = if generator.is_user { Scope::User } else { Scope::System };
         let (failures, complaints, seen) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         // A former fleetd may have died between a file and the reload.
         let reload_due = true;
-        Self { systemd, dir, generator, schedule, states, reload_due, failures, complaints, scope, seen }
+        Self {
+            systemd,
+            dir,
+            generator,
+            schedule,
+            states,
+            reload_due,
+            failures,
+            complaints,
+            scope,
+            seen,
+            monitor,
+            starts_waiting_since: None,
+            on_trial: BTreeMap::new(),
+        }
     }
 
     /// Works until the task is dropped.
@@ -102,7 +136,10 @@ impl Agent {
         let changed = self.systemd.changed();
         let mut trouble: Option<String> = None;
         loop {
-            let again_soon = match self.pass().await {
+            watchdog::progress(LOOK);
+            let passed = self.pass().await;
+            self.monitor.pass_ends(passed.as_ref().err().and_then(Error::fault));
+            let again_soon = match passed {
                 Ok(acted) => {
                     if trouble.take().is_some() {
                         tracing::info!("systemd and the units directory are usable again");
@@ -132,22 +169,59 @@ impl Agent {
 
     /// Looks, plans and acts once; says whether anything was done.
     async fn pass(&mut self) -> Result<bool, Error> {
-        let on_disk = self.dir.read()?;
+        let latest = self.schedule.borrow().clone();
+        let on_disk = self
+            .dir
+            .read(|name| latest.as_ref().is_some_and(|schedule| schedule.units.contains_key(name)))?;
         self.reload_due &= !on_disk.is_empty();
         let names: Vec<&str> = on_disk.keys().map(UnitName::as_str).collect();
-        let rows = self.systemd.list(&names).await?;
+        self.monitor.query_begins(self.progress(&on_disk));
+        let rows = self.systemd.list(&names).await;
+        self.monitor.query_ends();
+        let rows = rows?;
         let schedule = self.schedule.borrow_and_update().clone();
         let desired = schedule.as_ref().map(|schedule| &schedule.units);
         let (mut observed, words) = observe(&on_disk, rows, desired, self.reload_due);
         if let Some(desired) = desired {
             self.failures.retain(|name, failure| failure.wanted == desired.get(name).copied());
         }
+        self.review_trials(&observed);
         self.hear_complaints(&observed).await;
         self.publish(&observed, &words, desired);
         let Some(schedule) = schedule else { return Ok(false) };
         observed.retain(|name, _| !schedule.unreadable.contains(name));
         let plan = agent::plan(&schedule.units, &observed);
         self.perform(plan, &schedule, &on_disk).await
+    }
+
+    fn progress(&self, on_disk: &BTreeMap<UnitName, OnDisk>) -> Progress {
+        let having = |has: fn(&OnDisk) -> bool| {
+            on_disk.iter().filter(|(_, unit)| has(unit)).map(|(name, _)| name.clone()).collect()
+        };
+        let failed = self.on_trial.iter().filter(|(_, is_failing)| **is_failing);
+        Progress {
+            loaded: having(|unit| unit.has_file),
+            launched: having(|unit| unit.launched.is_some()),
+            failed: failed.map(|(name, _)| name.clone()).collect(),
+        }
+    }
+
+    fn review_trials(&mut self, observed: &Observed) {
+        let is_degraded = self.monitor.is_degraded();
+        self.on_trial.retain(|name, is_failing| {
+            let Some(have) = observed.get(name) else { return false };
+            *is_failing = have.active == ActiveState::Failed || have.sub.starts_with("auto-restart");
+            is_degraded
+        });
+    }
+
+    /// Whether units may be started now: not while the disk is unresponsive, because systemd would report a
+    /// unit as running while its program hangs.
+    async fn may_start(&mut self) -> bool {
+        let since = *self.starts_waiting_since.get_or_insert_with(Instant::now);
+        let has_probed = self.monitor.has_probed_after(since).await;
+        self.starts_waiting_since.take_if(|_| has_probed);
+        has_probed
     }
 
     /// Asks once for each file that systemd cannot use what is wrong with it.
@@ -158,6 +232,7 @@ impl Agent {
         });
         for (name, have) in observed.iter().filter(|(_, have)| is_bad(have)) {
             if !self.complaints.contains_key(name) {
+                watchdog::progress(LOOK);
                 let complaint = journal::complaint(name, self.scope).await;
                 self.complaints.insert(name.clone(), (have.hash, complaint));
             }
@@ -221,6 +296,7 @@ impl Agent {
             plan.iter().filter_map(|(action, _)| action.unit().cloned()).collect();
         self.failures.retain(|name, _| in_plan.contains(name));
         let mut acted = false;
+        let mut may_start = None;
         for (action, why) in plan {
             // Planned for a file whose writing was put off: there is nothing new to read.
             if matches!(action, Action::Reload) && !self.reload_due {
@@ -229,6 +305,19 @@ impl Agent {
             let unit = action.unit().cloned();
             if unit.as_ref().is_some_and(|unit| skipped.contains(unit)) {
                 continue;
+            }
+            watchdog::progress(LOOK);
+            if let Action::Start(name, _) = &action {
+                if may_start.is_none() {
+                    may_start = Some(self.may_start().await);
+                }
+                if may_start == Some(false) {
+                    continue;
+                }
+                let is_first = on_disk.get(name).is_none_or(|unit| unit.launched.is_none());
+                if is_first && self.monitor.is_degraded() {
+                    self.on_trial.insert(name.clone(), false);
+                }
             }
             match self.act(&action, schedule, on_disk).await {
                 Ok(()) => tracing::info!("{action:?} because {why:?}"),
@@ -242,6 +331,7 @@ impl Agent {
             }
             acted = true;
         }
+        self.starts_waiting_since.take_if(|_| may_start.is_none());
         Ok(acted)
     }
 

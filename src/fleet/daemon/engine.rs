@@ -25,6 +25,7 @@ use crate::{
     config::Config,
     membership, original,
     store::{Change, Changes, Store},
+    watchdog,
 };
 
 /// Terms of office in reconcile intervals. Source: the original's engine, 5.
@@ -48,12 +49,13 @@ const ECHO: Duration = Duration::from_secs(5);
 pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<LeaseId>>) {
     let ttl = (config.reconcile_interval * INTERVALS_PER_TERM).max(SHORTEST_TERM);
     loop {
+        watchdog::progress(FOLLOW.max(config.reconcile_interval));
         match elect(&store, &config, ttl, &lease).await {
             Ok(Some((id, term))) => {
                 tracing::info!("this machine decides for the cluster, term {}", term.0);
                 tokio::select! {
                     () = membership::keep(&store, id, ttl) => {}
-                    () = decide(&store, &config, term) => {}
+                    () = watchdog::nested("scheduler", decide(&store, &config, term)) => {}
                     () = original::tell(&config) => {}
                 }
                 lease.send_replace(None);
@@ -111,6 +113,7 @@ async fn decide(store: &Store, config: &Config, term: Revision) {
     let started = Instant::now();
     let mut memory = Memory::default();
     loop {
+        watchdog::progress(RETRY_PAUSE);
         let reign = Reign { store, config, term, started };
         match reign.stretch(&mut memory).await {
             Ok(Ended::Resync) => {}
@@ -153,6 +156,7 @@ impl Reign<'_> {
         let until =
             Instant::now() + if self.config.watches { RESYNC } else { self.config.reconcile_interval };
         while Instant::now() < until {
+            watchdog::progress(self.config.reconcile_interval);
             let view = self.view(&picture.cluster).await?;
             let now = Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
             let plan = engine::plan(&picture.cluster, memory, &Policy::default(), view, now);
@@ -191,6 +195,7 @@ impl Reign<'_> {
         }
         let mut newest = picture.seen;
         for txn in engine::commit(self.term, decisions) {
+            watchdog::progress(self.config.reconcile_interval);
             match self.store.commit(&txn).await? {
                 Some(revision) => newest = newest.max(revision),
                 None if self.is_replaced().await? => return Ok(Some(Ended::Replaced)),

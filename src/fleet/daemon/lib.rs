@@ -6,6 +6,7 @@
 //! store -> schedule --(what to run)--> agent --(states)--> reporter -> store
 //!                       systemd <------ agent                 ^
 //! store <- membership --(lease)-------------------------------'
+//!              ^--(degradation)-- health <-- agent, disk probe
 //! store <-> engine (on one machine)        store <- api <- clients
 //! ```
 //!
@@ -20,7 +21,9 @@ mod api;
 pub mod client;
 pub mod config;
 mod discovery;
+mod disk_probe;
 mod engine;
+mod health;
 mod http;
 pub mod journal;
 mod journal_slots;
@@ -37,6 +40,7 @@ mod serve;
 mod store;
 mod systemd;
 mod units_dir;
+mod watchdog;
 
 pub use api::{EXIT_STATUS, OPEN, OWN_CLIENT};
 pub use original::ORIGINAL_PREFIX;

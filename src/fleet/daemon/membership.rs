@@ -17,12 +17,12 @@ use proa_base::copied::take_new_id;
 use proa_etcd_client::Error;
 use proa_fleet_model::{
     cluster::Cluster,
-    registry::{Key, LeaseId, MachineRecord},
+    registry::{Degradation, Key, LeaseId, MachineRecord, Revision},
     txn::announce_machine,
 };
 use tokio::{sync::watch, time::sleep};
 
-use crate::{config::Config, store::Store};
+use crate::{config::Config, store::Store, watchdog};
 
 /// Between two attempts to reach a store that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -42,17 +42,28 @@ enum Outside {
 
 /// Keeps this machine in the cluster until the task is dropped; `lease` says
 /// under which lease, or `None` while the store says that there is none. `boot` is the mark of this boot.
-pub async fn run(store: Store, config: Arc<Config>, boot: String, lease: watch::Sender<Option<LeaseId>>) {
+pub async fn run(
+    store: Store,
+    config: Arc<Config>,
+    boot: String,
+    lease: watch::Sender<Option<LeaseId>>,
+    mut degradation: watch::Receiver<Option<Degradation>>,
+) {
     // What was said last: each reason is told once, not at each attempt.
     let mut told = None;
     let mut twin_since: Option<Instant> = None;
     loop {
-        match register(&store, &config, &boot).await {
+        watchdog::progress(RETRY_PAUSE);
+        let record = record(&config, &boot, degradation.borrow_and_update().clone());
+        match register(&store, &config, &record).await {
             Ok(id) => {
                 tracing::info!("machine {} is in the cluster", config.machine_id);
                 (told, twin_since) = (None, None);
                 lease.send_replace(Some(id));
-                keep(&store, id, config.agent_ttl).await;
+                tokio::select! {
+                    () = keep(&store, id, config.agent_ttl) => {}
+                    () = republish(&store, &config, record, id, &mut degradation) => {}
+                }
                 lease.send_replace(None);
                 tracing::warn!("the store has let go of this machine's lease; units stay as they are");
             }
@@ -87,14 +98,23 @@ fn part(config: &Config) {
     }
 }
 
-async fn register(store: &Store, config: &Config, boot: &str) -> Result<LeaseId, Outside> {
-    let record = MachineRecord {
+fn record(config: &Config, boot: &str, degraded: Option<Degradation>) -> MachineRecord {
+    MachineRecord {
         primary_ip: Some(config.public_ip),
         metadata: config.metadata.clone(),
         api: config.advertise.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot: boot.to_owned(),
-    };
+        degraded,
+    }
+}
+
+/// The revision of the record that `record` may replace; `None` if there is none.
+async fn replaceable(
+    store: &Store,
+    config: &Config,
+    record: &MachineRecord,
+) -> Result<Option<Revision>, Outside> {
     let known = store.get(&Key::Machine(config.machine_id)).await?;
     let read_at = known.as_ref().map(|entry| entry.mod_revision);
     let cluster = Cluster::from_entries(known);
@@ -106,10 +126,40 @@ async fn register(store: &Store, config: &Config, boot: &str) -> Result<LeaseId,
             there: other.primary_ip.map(|ip| ip.to_string()),
         });
     }
+    Ok(read_at)
+}
+
+async fn register(store: &Store, config: &Config, record: &MachineRecord) -> Result<LeaseId, Outside> {
+    let read_at = replaceable(store, config, record).await?;
     let ttl_s = i64::try_from(config.agent_ttl.as_secs()).expect("a time to live is at most an hour");
     let lease = store.grant(ttl_s).await?;
-    let announced = store.commit(&announce_machine(config.machine_id, read_at, &record, lease)).await?;
+    let announced = store.commit(&announce_machine(config.machine_id, read_at, record, lease)).await?;
     announced.map(|_| lease).ok_or(Outside::Contended)
+}
+
+/// Rewrites the record whenever the machine's health changes. Never returns: only [`keep`] knows when the
+/// lease has expired.
+async fn republish(
+    store: &Store,
+    config: &Config,
+    mut record: MachineRecord,
+    lease: LeaseId,
+    degradation: &mut watch::Receiver<Option<Degradation>>,
+) {
+    while degradation.changed().await.is_ok() {
+        loop {
+            record.degraded = degradation.borrow_and_update().clone();
+            let written = async {
+                let read_at = replaceable(store, config, &record).await?;
+                let txn = announce_machine(config.machine_id, read_at, &record, lease);
+                store.commit(&txn).await?.ok_or(Outside::Contended)
+            };
+            let Err(error) = written.await else { break };
+            tracing::debug!("cannot publish this machine's health: {error}");
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Returns when the store says that the lease is no more; its silence is no such word.
@@ -117,6 +167,7 @@ pub(crate) async fn keep(store: &Store, lease: LeaseId, ttl: Duration) {
     let beat = ttl / BEATS;
     let mut answered = true;
     loop {
+        watchdog::progress(beat);
         sleep(if answered { beat } else { RETRY_PAUSE.min(beat) }).await;
         match store.keep_alive(lease).await {
             Ok(true) => {

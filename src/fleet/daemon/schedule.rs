@@ -23,7 +23,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::store::{Change, Place, Store};
+use crate::{
+    store::{Change, Place, Store},
+    watchdog,
+};
 
 /// Between two full reads with a watch in place. 1000 machines make 17 small reads a second of it.
 const RESYNC: Duration = Duration::from_secs(60);
@@ -53,6 +56,7 @@ pub async fn run(
     let mut newest = Revision(0);
     let mut quiet = false;
     loop {
+        watchdog::progress(RESYNC);
         let known = schedule.borrow().clone().unwrap_or_default();
         match follow(&store, machine, watches, known, &mut newest, &schedule).await {
             Ok(()) => quiet = false,

@@ -17,6 +17,7 @@ use crate::{
     api::Api,
     config::Config,
     engine,
+    health::Monitor,
     http::{self, CannotListen},
     membership, people,
     quadlet::Generator,
@@ -24,6 +25,7 @@ use crate::{
     store::Store,
     systemd::{Bus, Systemd},
     units_dir::{self, UnitsDir},
+    watchdog::Watchdog,
 };
 
 /// For one connection to one member of the store.
@@ -88,9 +90,15 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let (wanted, wanted_seen) = watch::channel(None);
     let (states, states_seen) = watch::channel(None);
     let (term, mut term_seen) = watch::channel(None);
-    tasks.spawn(membership::run(store.clone(), Arc::clone(&config), dir.boot()?, lease));
+    let (degradation, degradation_seen) = watch::channel(None);
+    let watchdog = Watchdog::new(config.request_timeout);
+    let monitor = Monitor::start(config.units_directory.clone())?;
+    tasks.spawn(watchdog.supervise("health", monitor.clone().run(wanted_seen.clone(), degradation)));
+    let member = membership::run(store.clone(), Arc::clone(&config), dir.boot()?, lease, degradation_seen);
+    tasks.spawn(watchdog.supervise("membership", member));
     let mut admitted = lease_seen.clone();
     let follow = schedule::run(store.clone(), config.machine_id, config.watches, wanted);
+    let follow = watchdog.supervise("schedule", follow);
     tasks.spawn(async move {
         // Before that it may be the copy of another machine, and the schedule that one's.
         if admitted.wait_for(Option::is_some).await.is_ok() {
@@ -104,10 +112,12 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         folder: config.units_directory.join(".quadlet"),
         is_user: config.systemd_user,
     };
-    tasks.spawn(Agent::new(systemd, dir, generator, wanted_seen, states).run());
+    let agent = Agent::new(systemd, dir, generator, wanted_seen, states, monitor);
+    tasks.spawn(watchdog.supervise("agent", agent.run()));
     if config.engine {
-        tasks.spawn(engine::run(store.clone(), Arc::clone(&config), term));
+        tasks.spawn(watchdog.supervise("engine", engine::run(store.clone(), Arc::clone(&config), term)));
     }
+    tasks.spawn(watchdog.run());
     // Whoever started this may not listen; that changes nothing.
     let _ = proa_base::notify::notify("READY=1");
     tracing::info!("machine {} at {} serves", config.machine_id, config.public_ip);

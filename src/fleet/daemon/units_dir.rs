@@ -2,6 +2,7 @@
 //!
 //! `NAME` is the unit file, `.launched/NAME` the record of its last start. Both
 //! lie on a file system that a reboot empties. A file appears all at once, by rename.
+//! The empty file `.owned/NAME` marks a unit as fleetd's: the directory may also hold the user's own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +15,8 @@ use proa_fleet_model::{agent::Launched, quadlet, unit_file::UnitHash, unit_name:
 
 /// Where launch records are: a name that no unit has.
 const RECORDS: &str = ".launched";
+/// Where the marks of fleetd's own unit files are.
+const OWNED: &str = ".owned";
 /// What tells this boot of the machine from others; a reboot empties it.
 const BOOT: &str = ".boot";
 /// What a file is called until it is complete: no unit's name starts with a `~`.
@@ -55,8 +58,9 @@ impl UnitsDir {
     /// # Errors
     /// [`Error`] when it cannot be made.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let records = path.join(RECORDS);
-        fs::create_dir_all(&records).map_err(|source| Error { verb: "make", path: records, source })?;
+        for below in [path.join(RECORDS), path.join(OWNED)] {
+            fs::create_dir_all(&below).map_err(|source| Error { verb: "make", path: below, source })?;
+        }
         Ok(Self { path: path.to_owned(), hashes: BTreeMap::new() })
     }
 
@@ -83,13 +87,24 @@ impl UnitsDir {
         self.path.join(unit.as_str())
     }
 
-    /// Everything in the directory.
+    /// fleetd's own units in the directory. A file without a mark becomes one if it has a launch record or
+    /// `is_scheduled` says so, because earlier releases set no marks.
     ///
     /// # Errors
     /// [`Error`] when the directory or a file in it cannot be read.
-    pub fn read(&mut self) -> Result<BTreeMap<UnitName, OnDisk>, Error> {
+    pub fn read(
+        &mut self,
+        is_scheduled: impl Fn(&UnitName) -> bool,
+    ) -> Result<BTreeMap<UnitName, OnDisk>, Error> {
         let mut found: BTreeMap<UnitName, OnDisk> = BTreeMap::new();
+        let owned = BTreeSet::from_iter(names(&self.path.join(OWNED))?);
         for unit in names(&self.path)? {
+            if !owned.contains(&unit) {
+                if !is_scheduled(&unit) && !self.record(&unit).exists() {
+                    continue;
+                }
+                self.claim(&unit)?;
+            }
             let hash = self.hash(&unit)?;
             found.insert(unit, OnDisk { has_file: true, hash, launched: None });
         }
@@ -109,6 +124,7 @@ impl UnitsDir {
     /// # Errors
     /// [`Error`], and the old file is still there.
     pub fn write(&self, unit: &UnitName, text: &[u8]) -> Result<(), Error> {
+        self.claim(unit)?;
         replace(&self.file(unit), text)
     }
 
@@ -134,7 +150,17 @@ impl UnitsDir {
     /// # Errors
     /// [`Error`].
     pub fn remove_file(&self, unit: &UnitName) -> Result<(), Error> {
-        remove(self.file(unit))
+        remove(self.file(unit))?;
+        remove(self.mark(unit))
+    }
+
+    fn claim(&self, unit: &UnitName) -> Result<(), Error> {
+        let path = self.mark(unit);
+        fs::write(&path, "").map_err(|source| Error { verb: "write", path, source })
+    }
+
+    fn mark(&self, unit: &UnitName) -> PathBuf {
+        self.path.join(OWNED).join(unit.as_str())
     }
 
     fn record(&self, unit: &UnitName) -> PathBuf {
@@ -209,18 +235,28 @@ mod tests {
         let launched = Launched { hash: file.hash(), launch: Launch(3) };
         dir.write_record(&unit, &launched).unwrap();
         let want = OnDisk { has_file: true, hash: Some(file.hash()), launched: Some(launched) };
-        assert_eq!(dir.read().unwrap(), BTreeMap::from([(unit.clone(), want)]));
+        assert_eq!(dir.read(|_| false).unwrap(), BTreeMap::from([(unit.clone(), want)]));
 
         let other = UnitFile::parse("[Service]\nExecStart=/bin/false\n").unwrap();
         dir.write(&unit, other.render().as_bytes()).unwrap();
-        assert_eq!(dir.read().unwrap()[&unit].hash, Some(other.hash()));
+        assert_eq!(dir.read(|_| false).unwrap()[&unit].hash, Some(other.hash()));
 
         dir.remove_file(&unit).unwrap();
         let want = OnDisk { has_file: false, hash: None, launched: Some(launched) };
-        assert_eq!(dir.read().unwrap(), BTreeMap::from([(unit.clone(), want)]));
+        assert_eq!(dir.read(|_| false).unwrap(), BTreeMap::from([(unit.clone(), want)]));
         dir.remove_record(&unit).unwrap();
         dir.remove_record(&unit).unwrap();
-        assert_eq!(dir.read().unwrap(), BTreeMap::new());
+        assert_eq!(dir.read(|_| false).unwrap(), BTreeMap::new());
+    }
+
+    #[test]
+    fn a_file_that_fleetd_did_not_write_is_its_own_only_once_it_is_scheduled() {
+        let root = tempfile::tempdir().unwrap();
+        let mut dir = UnitsDir::open(root.path()).unwrap();
+        fs::write(root.path().join("mine.service"), "[Service]\nExecStart=/bin/true\n").unwrap();
+        assert_eq!(dir.read(|_| false).unwrap().len(), 0);
+        assert_eq!(dir.read(|_| true).unwrap().len(), 1);
+        assert_eq!(dir.read(|_| false).unwrap().len(), 1);
     }
 
     #[test]
@@ -231,6 +267,6 @@ mod tests {
         fs::write(root.path().join("bad.service"), "no unit file").unwrap();
         fs::write(root.path().join(".launched/bad.service"), "no record").unwrap();
         let want = OnDisk { has_file: true, hash: None, launched: None };
-        assert_eq!(dir.read().unwrap(), BTreeMap::from([("bad.service".parse().unwrap(), want)]));
+        assert_eq!(dir.read(|_| false).unwrap(), BTreeMap::from([("bad.service".parse().unwrap(), want)]));
     }
 }

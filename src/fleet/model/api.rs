@@ -79,10 +79,13 @@ pub struct Machine {
     /// What units can ask for.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub metadata: BTreeMap<String, String>,
-    /// `cordoned` or `draining`; empty when it takes units. Not in fleet's API,
-    /// whose clients pass over it.
+    /// `cordoned`, `draining` or else `degraded`; empty when it takes units. Not in fleet's API,
+    /// whose clients ignore it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub state: String,
+    /// Why it cannot run units; empty unless it is degraded. Not in fleet's API either.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 /// Answer to `GET /units`.
@@ -338,10 +341,12 @@ pub fn machines(cluster: &Cluster) -> Vec<Machine> {
         primary_ip: cluster.machine_ip(id).map(|ip| ip.to_string()).unwrap_or_default(),
         metadata: cluster.machine_metadata(id).unwrap_or_default(),
         state: match cluster.cordons().get(&id) {
+            None if cluster.degradation(id).is_some() => "degraded".to_owned(),
             None => String::new(),
             Some(cordon) if cordon.drain => "draining".to_owned(),
             Some(_) => "cordoned".to_owned(),
         },
+        reason: cluster.degradation(id).map(|degradation| degradation.reason.clone()).unwrap_or_default(),
     })
     .collect()
 }

@@ -12,8 +12,8 @@ use proa_base::ids::MachineId;
 use serde::de::DeserializeOwned;
 
 use crate::registry::{
-    CordonRecord, Entry, Event, Key, LeaderRecord, MachineRecord, MetadataRecord, Revision, ScheduleRecord,
-    StateRecord, UnitRecord,
+    CordonRecord, Degradation, Entry, Event, Key, LeaderRecord, MachineRecord, MetadataRecord, Revision,
+    ScheduleRecord, StateRecord, UnitRecord,
 };
 use crate::requirements::Requirements;
 use crate::txn::KnownUnit;
@@ -299,6 +299,11 @@ impl Cluster {
     /// Whether the units of a machine are asked to leave it.
     pub fn is_draining(&self, machine: MachineId) -> bool {
         self.cordons.get(&machine).is_some_and(|cordon| cordon.drain)
+    }
+
+    /// Why a machine that is alive cannot run units.
+    pub fn degradation(&self, machine: MachineId) -> Option<&Degradation> {
+        self.machines.get(&machine)?.as_ref()?.degraded.as_ref()
     }
 
     /// The address of a machine that is alive.

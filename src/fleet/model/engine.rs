@@ -5,7 +5,8 @@
 //! whose machine no longer is what it asks for, moves if another machine takes
 //! it, and stays otherwise. Global units go to every machine that matches. A
 //! cordoned machine is given nothing new; a drained one also gives up what it
-//! has, in two steps where that is possible: see the module `handover`.
+//! has, in two steps where that is possible: see the module `handover`. A degraded
+//! machine is given nothing new either, and loses the units that it returns.
 //!
 //! Loss is suspected, then confirmed: see [`Policy`].
 
@@ -72,6 +73,8 @@ pub enum Why {
     },
     /// The machine is drained.
     Drained,
+    /// The machine is degraded and could not start the unit.
+    Returned,
     /// The machine is not what the unit asks for any more.
     Misplaced(Obstacle),
     /// Another unit came that replaces it.
@@ -336,7 +339,11 @@ impl<'a> Engine<'a> {
         self.world.usable.get(&machine)?;
         let drained =
             || (self.cluster.is_draining(machine) && self.is_ordinary(name)).then_some(Why::Drained);
-        self.world.objection(name, machine).map(Why::Misplaced).or_else(drained)
+        let returned = || {
+            let is_listed = self.cluster.degradation(machine)?.returned.contains(name.as_str());
+            (is_listed && self.is_ordinary(name)).then_some(Why::Returned)
+        };
+        self.world.objection(name, machine).map(Why::Misplaced).or_else(returned).or_else(drained)
     }
 
     /// A unit follows the ones it must be with only to where they stay: units
@@ -395,7 +402,7 @@ impl<'a> Engine<'a> {
         }
         let usable: Vec<MachineId> = self.world.usable.keys().copied().collect();
         for machine in usable.into_iter().filter(|machine| !here.contains(machine)) {
-            if self.world.objection(name, machine).is_none() && self.world.cordoned(machine).is_none() {
+            if self.world.objection(name, machine).is_none() && self.world.unschedulable(machine).is_none() {
                 self.world.place(name, machine);
                 self.whys.insert((name, machine), Why::Global);
                 has_changed = true;

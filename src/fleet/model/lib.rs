@@ -17,6 +17,7 @@ pub mod cordon;
 pub mod engine;
 pub mod glob;
 mod handover;
+pub mod health;
 mod loss;
 pub mod quadlet;
 pub mod registry;

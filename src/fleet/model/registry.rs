@@ -15,7 +15,7 @@
 //! there with the hash of the body, global units included. Bodies are addressed
 //! by their content, so each is fetched once and can never be stale.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -160,6 +160,20 @@ pub struct MachineRecord {
     /// Made at random for each boot: what a copy of the machine's disk does not have.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub boot: String,
+    /// Present while the machine cannot run units. Engines of earlier releases ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub degraded: Option<Degradation>,
+}
+
+/// Why a machine takes no units, in its own judgement: see [`crate::health`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Degradation {
+    /// The fault, for users.
+    pub reason: String,
+    /// Units that are scheduled there and could not start. The engine moves them if it can.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub returned: BTreeSet<String>,
 }
 
 impl MachineRecord {

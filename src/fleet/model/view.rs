@@ -51,12 +51,18 @@ pub enum MachineColumn {
     Machine,
     Ip,
     Metadata,
+    Reason,
     State,
 }
 
 impl Column for MachineColumn {
-    const ALL: &'static [(&'static str, Self)] =
-        &[("ip", Self::Ip), ("machine", Self::Machine), ("metadata", Self::Metadata), ("state", Self::State)];
+    const ALL: &'static [(&'static str, Self)] = &[
+        ("ip", Self::Ip),
+        ("machine", Self::Machine),
+        ("metadata", Self::Metadata),
+        ("reason", Self::Reason),
+        ("state", Self::State),
+    ];
     const DEFAULT: &'static str = "machine,ip,metadata";
 }
 
@@ -130,6 +136,12 @@ pub fn columns<C: Column>(fields: &str) -> Result<Vec<(String, C)>, BadFields> {
     fields.split(',').map(find).collect()
 }
 
+/// The columns of `list-machines` without `--fields`: fleet's, and two more while a machine is degraded.
+pub fn default_machine_fields(machines: &[Machine]) -> String {
+    let is_any_degraded = machines.iter().any(|machine| !machine.reason.is_empty());
+    format!("{}{}", MachineColumn::DEFAULT, if is_any_degraded { ",state,reason" } else { "" })
+}
+
 /// The text of `list-machines`.
 ///
 /// # Errors
@@ -141,6 +153,7 @@ pub fn list_machines(machines: &[Machine], fields: &str, style: Style) -> Result
         MachineColumn::Ip => dash(&machine.primary_ip),
         MachineColumn::State if machine.state.is_empty() => "ready".to_owned(),
         MachineColumn::State => machine.state.clone(),
+        MachineColumn::Reason => dash(&machine.reason),
         MachineColumn::Metadata => {
             let pairs = machine.metadata.iter();
             let pairs: Vec<String> = pairs.map(|(key, value)| format!("{key}={value}")).collect();

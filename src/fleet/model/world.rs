@@ -7,7 +7,6 @@ use std::sync::Arc;
 use proa_base::ids::MachineId;
 
 use crate::cluster::Cluster;
-use crate::registry::CordonRecord;
 use crate::requirements::{IdStart, Requirements};
 use crate::unit_name::UnitName;
 
@@ -49,6 +48,14 @@ pub enum Obstacle {
         /// Why, in the words of whoever did it.
         reason: String,
     },
+    /// Machines that cannot run units.
+    #[error("every machine that would do is degraded or cordoned, such as {machine}{}", because(.reason))]
+    Degraded {
+        /// One that is degraded.
+        machine: MachineId,
+        /// Its fault.
+        reason: String,
+    },
 }
 
 fn because(reason: &str) -> String {
@@ -72,8 +79,7 @@ pub(crate) struct World<'a> {
     /// a newcomer which itself has neither.
     wary: BTreeMap<MachineId, BTreeSet<&'a UnitName>>,
     by_load: BTreeSet<(usize, MachineId)>,
-    /// Machines that keep what they have and are given nothing more.
-    cordons: &'a BTreeMap<MachineId, CordonRecord>,
+    cluster: &'a Cluster,
 }
 
 impl<'a> World<'a> {
@@ -93,7 +99,7 @@ impl<'a> World<'a> {
             on: BTreeMap::new(),
             at: BTreeMap::new(),
             wary: BTreeMap::new(),
-            cordons: cluster.cordons(),
+            cluster,
         }
     }
 
@@ -218,8 +224,11 @@ impl<'a> World<'a> {
     }
 
     /// Why a machine is given nothing new.
-    pub(crate) fn cordoned(&self, machine: MachineId) -> Option<Obstacle> {
-        let reason = self.cordons.get(&machine)?.reason.clone();
+    pub(crate) fn unschedulable(&self, machine: MachineId) -> Option<Obstacle> {
+        if let Some(degradation) = self.cluster.degradation(machine) {
+            return Some(Obstacle::Degraded { machine, reason: degradation.reason.clone() });
+        }
+        let reason = self.cluster.cordons().get(&machine)?.reason.clone();
         Some(Obstacle::Cordoned { machine, reason })
     }
 
@@ -239,8 +248,7 @@ impl<'a> World<'a> {
                 let by_this = || self.driven_away_by(name, machine).first().map(|one| (*one).clone());
                 by_other.or_else(|| peaceful.then(by_this).flatten()).map(Obstacle::Replaced)
             };
-            let cordoned = || self.cordoned(machine);
-            match self.objection(name, machine).or_else(replaced).or_else(cordoned) {
+            match self.objection(name, machine).or_else(replaced).or_else(|| self.unschedulable(machine)) {
                 None => return Ok(machine),
                 Some(obstacle) => nearest = nearest.max(obstacle),
             }

@@ -17,6 +17,7 @@ pub fn machines(machines: &[Machine], fields: Option<&str>) -> Result<Value, Bad
         MachineColumn::Machine => text(&machine.id),
         MachineColumn::Ip => text(&machine.primary_ip),
         MachineColumn::Metadata => json!(machine.metadata),
+        MachineColumn::Reason => text(&machine.reason),
         MachineColumn::State if machine.state.is_empty() => json!("ready"),
         MachineColumn::State => text(&machine.state),
     })

@@ -7,6 +7,7 @@ mod cluster;
 mod drain;
 mod engine;
 mod files;
+mod health;
 mod orders;
 mod store;
 mod tables;

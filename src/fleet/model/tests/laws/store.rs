@@ -82,6 +82,7 @@ impl Store {
             api: None,
             version: "1".to_owned(),
             boot: String::new(),
+            degraded: None,
         };
         let read_at = self.entries.get(&machine_key(number)).map(|entry| entry.mod_revision);
         assert!(self.commit(&txn::announce_machine(machine(number), read_at, &record, LeaseId(1))));

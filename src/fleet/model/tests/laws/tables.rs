@@ -19,7 +19,7 @@ fn machines() -> Vec<Machine> {
         id: id.to_owned(),
         primary_ip: ip.to_owned(),
         metadata: Default::default(),
-        state: String::new(),
+        ..Machine::default()
     };
     let mut first = machine("0123456789abcdef0123456789abcdef", "10.0.0.1");
     first.metadata = metadata.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
