@@ -71,6 +71,10 @@ pub fn bring(words: &[String], quiet: bool) -> Result<process::ExitStatus, Error
     let bringing = Bringing::begin()?;
     let once = || {
         let mut command = podman::podman();
+        // The steps of a build are containers, whose resource limits need the capability.
+        if words.first().is_none_or(|command| command != "build") {
+            crate::reserve::exclude(&mut command);
+        }
         if quiet {
             command.stdout(process::Stdio::null());
         }

@@ -5,6 +5,7 @@ use crate::{
     error::Error,
     place,
     podman::{ask, become_podman, persistent_containers, records},
+    reserve,
 };
 use proa_docker_model::{
     image_name,
@@ -53,7 +54,10 @@ pub fn run(words: &[String]) -> Result<Infallible, Error> {
         process::exit(NO_CONTAINER);
     }
     match line {
-        Line::Engine(words) => Err(become_podman(&words)),
+        Line::Engine(words) => {
+            reserve::admit(&words);
+            Err(become_podman(&words))
+        }
         Line::Bring(words) => end(bring::bring(&words, false)?),
         Line::Run { verb, words } => start(verb, &Run::read(&words)),
     }
@@ -79,6 +83,7 @@ fn missing(words: &[String]) -> Option<&str> {
 }
 
 fn start(verb: &str, run: &Run) -> Result<Infallible, Error> {
+    reserve::restore_ballast();
     for note in &run.notes {
         eprintln!("docker: {note}");
     }

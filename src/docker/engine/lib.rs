@@ -14,6 +14,7 @@ mod podman;
 mod prepare;
 mod prune;
 mod recovery;
+mod reserve;
 
 pub use door::serve;
 pub use error::Error;

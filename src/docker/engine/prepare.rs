@@ -1,6 +1,6 @@
 //! What a machine needs before its first container.
 
-use crate::{bring, error::Error};
+use crate::{bring, error::Error, reserve};
 use proa_base::settings::Settings;
 use proa_docker_model::registries;
 use std::{fs, path::Path, process::Command};
@@ -13,6 +13,9 @@ const REGISTRIES: &str = "/run/proa/registries.conf";
 /// # Errors
 /// [`Error`]; what was made before stays.
 pub fn prepare(settings: &Settings) -> Result<(), Error> {
+    if let Err(error) = reserve::set_up() {
+        eprintln!("containers can use the reserved blocks of /var: {error}");
+    }
     let file = Path::new(REGISTRIES);
     if let Some(folder) = file.parent() {
         fs::create_dir_all(folder).map_err(Error::file("make", folder))?;

@@ -12,6 +12,7 @@ pub mod options;
 pub mod owner;
 pub mod registries;
 pub mod request;
+pub mod reserve;
 pub mod room;
 pub mod run;
 pub mod store;
