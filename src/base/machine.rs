@@ -35,6 +35,12 @@ pub const MACHINE: Program = Program {
             checks::number,
         ),
         setting(
+            "min-ttl-ms",
+            "1000",
+            "the kernel kills a process rather than evict memory used within this many milliseconds; 0 disables that",
+            checks::number,
+        ),
+        setting(
             "ntp",
             "",
             "who sets the clock, parted by commas; servers of the network or a public one unless set, false for nobody",

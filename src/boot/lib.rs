@@ -21,6 +21,7 @@ mod interface;
 mod kernel;
 mod logs;
 mod mapper;
+mod memory;
 mod modules;
 mod mounts;
 mod network;

@@ -9,7 +9,7 @@ use crate::{
     growth,
     identity::{self, Identity},
     interface::{self, Claim, InterfaceError},
-    logs,
+    logs, memory,
     mounts::{self, MountError, SYSROOT, in_new_root},
     network::{self, Network},
     settings, stage1, sys, time, units,
@@ -59,6 +59,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     faults.iter().for_each(console::say);
     tell(units::want(words));
     tell(time::set(words));
+    tell(memory::prevent_thrashing(words));
     // Asking for an address takes longer than all the mounting.
     let claim = begin_claim(words, &network);
     mount_state(&mut slots, words)?;
