@@ -33,7 +33,8 @@ pub fn take_new_id(known: MachineId) -> io::Result<Option<MachineId>> {
         // What cannot be told now is read at the next start.
         let _ = Command::new(program).args(arguments).stdin(Stdio::null()).status();
     };
-    run("hostname", &[&new.hostname()]);
+    // The daemons' sandboxes do not allow changing the host name.
+    run("systemd-run", &["--quiet", "--wait", "--collect", "hostname", &new.hostname()]);
     // `journalctl` looks below the new id. What was written before the disk was copied stays readable there,
     // and counts for the journal's limit.
     if fs::rename(journal(known), journal(new)).is_ok() {
