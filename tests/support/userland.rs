@@ -25,7 +25,7 @@ impl Machine {
     /// this text as its cluster's key.
     pub fn start(network: &Network, number: usize, folder: &Path, words: &str, key: Option<&str>) -> Self {
         let folder = folder.join(format!("machine{number}"));
-        fs::create_dir(&folder).unwrap();
+        fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("machine-id"), format!("{number:08x}{}\n", "0123456789abcdef01234567"))
             .unwrap();
         if let Some(key) = key {
@@ -59,6 +59,11 @@ impl Machine {
         command.args(["env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "sh", "-c", line]);
         command.stdin(Stdio::null());
         command
+    }
+
+    /// Sends a signal, such as `STOP`, to its systemd. From inside the machine that is not possible.
+    pub fn signal_systemd(&self, signal: &str) {
+        crate::namespaces::run(&format!("kill -{signal} {}", self.systemd));
     }
 
     /// Runs it.

@@ -1,5 +1,6 @@
 # One machine of the image on this host's kernel: DIR ROOT PROA WORDS. ROOT is the image's tree, and PROA
-# takes the place of its binary. DIR/key is the cluster's key, if there is one. All ends with this process.
+# takes the place of its binary. DIR/key is the cluster's key, if there is one. DIR/var, if it exists,
+# becomes /var. All ends with this process.
 dir=$1
 for group in /sys/fs/cgroup/unified /sys/fs/cgroup; do
     if [ -e "$group/cgroup.subtree_control" ]; then
@@ -16,6 +17,7 @@ exec unshare --mount --pid --fork --kill-child=KILL --cgroup --uts --ipc sh -euc
     mkdir "$dir/written/files" "$dir/written/work"
     mount -t overlay overlay -o "lowerdir=$tree,upperdir=$dir/written/files,workdir=$dir/written/work" "$root"
     mount --bind "$proa" "$root/usr/bin/proa"
+    [ ! -d "$dir/var" ] || mount --bind "$dir/var" "$root/var"
     mount -t tmpfs -o mode=755 tmpfs "$root/run"
     mount -t tmpfs -o mode=755 tmpfs "$root/dev"
     for device in null zero full random urandom tty; do
