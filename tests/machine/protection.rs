@@ -15,7 +15,7 @@ use proa_test_support::{
 
 const UNIT: &str = "protection.service";
 /// Longer than the checks take under emulation on a busy host.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(1200);
 
 #[test]
 fn a_machine_withstands_containers_that_leak_memory_fill_the_disk_and_probe_loopback() {

@@ -37,7 +37,7 @@ echo "a container that leaks memory is killed"
 # Quickly up to the last 30 MB, then 2 MB a second: slowly enough to make a machine thrash.
 quickly=$(awk '/^MemAvailable/ { print int($2 / 1000) - 30 }' /proc/meminfo)
 status=0
-timeout -s KILL 150 docker run --name leak --network none busybox busybox awk -v quickly="$quickly" 'BEGIN {
+docker run --name leak --network none busybox busybox awk -v quickly="$quickly" 'BEGIN {
     for (block = "x"; length(block) < 1000000;) block = block block
     for (i = 0;; i++) { kept[i] = block i; if (i > quickly) system("busybox usleep 500000") }
 }' || status=$?
