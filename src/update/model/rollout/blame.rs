@@ -26,6 +26,10 @@ pub(super) fn against_release(error: ErrorCode) -> Against {
         | E::XmlParse
         // Of keys that this machine's image has or has not: nothing was written.
         | E::MetadataSignature
+        // The download does not begin as the payload does, and nothing was written. CoreOS and earlier
+        // releases report a login page in this way.
+        | E::BadMagic
+        | E::MetadataSignatureMismatch
         | E::IgnoredPolicy
         | E::DeferredPolicy
         | E::Http

@@ -8,7 +8,7 @@ use crate::omaha::{AppRequest, UpdateCheck};
 #[test]
 fn events_of_a_machine_that_was_not_offered_the_version_change_nothing() {
     for (running, told) in
-        [("1.0", "3/0 1 2.0"), ("1.0", "3/0 44 3.0"), ("1.0", "3/0 26 2.0"), ("2.0", "3/2")]
+        [("1.0", "3/0 1 2.0"), ("1.0", "3/0 44 3.0"), ("1.0", "3/0 29 2.0"), ("2.0", "3/2")]
     {
         let mut world = records("");
         assert_eq!(ask(&mut world, "m1"), "offered");

@@ -189,19 +189,24 @@ fn a_release_that_completed_can_still_fail() {
 
 #[test]
 fn troubles_of_one_machine_blame_no_release() {
-    for code in [2, 9, 14, 24, 35, 36, 37, 40, 2404] {
+    for code in [2, 9, 14, 21, 24, 26, 35, 36, 37, 40, 2404] {
         let mut world = records("");
         assert_eq!(ask(&mut world, "m1"), "offered");
         let outcome = go(&mut world, "m1", &telling("1.0", &format!("3/0 {code} 2.0")), NOON);
         assert_eq!((outcome.failed, outcome.rollout.halt), (vec![], None), "{code}");
         assert_eq!(ask(&mut world, "m2"), "offered", "{code}: the next machine goes first");
+        assert_eq!(
+            go(&mut world, "m2", &telling("1.0", &format!("3/0 {code} 2.0")), NOON).failed,
+            [],
+            "{code}"
+        );
     }
 }
 
 /// Codes of what was not what was published: a payload, its signature, what was read back.
 #[test]
 fn what_arrives_wrong_speaks_against_a_release_when_a_second_machine_says_so() {
-    for code in [10, 12, 15, 21, 26, 29, 34] {
+    for code in [10, 12, 15, 29, 34] {
         let mut world = records("max-concurrent=0");
         let told = telling("1.0", &format!("3/0 {code} 2.0"));
         for _ in 0..2 {
