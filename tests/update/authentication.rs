@@ -250,3 +250,37 @@ fn fleetctl_accepts_the_originals_certificate_flags_and_escapes_metadata() {
         assert_eq!(listed, "01234567...\t10.99.0.1\track=r1\\u001b[2Jr2\n");
     });
 }
+
+#[test]
+fn changes_through_mutual_tls_are_logged_with_the_users_name() {
+    alone(|| {
+        let setup = Setup::new(&[]);
+        let (place, anna) = (&setup.place, text(&setup.anna));
+        let (id, packages) =
+            (format!("--machine-id={ID}"), format!("--packages={}", text(&place.path("more"))));
+        let locksmithd = ["locksmithd", &id, "--bus=", "--fleet=", "--fleetlock-listen=0.0.0.0:3333"];
+        let omahad = ["omahad", "--api-listen=0.0.0.0:8001", &packages];
+        let _daemons = [&locksmithd[..], &omahad].map(|words| place.start(MACHINE, Some("key"), words));
+        let remove = ["--endpoint=https://10.99.0.1:8001", "channel", "remove", "stable"];
+        wait_for("the machine's omahad", || setup.omahactl(&setup.anna, &remove).ok());
+        assert!(setup.log().contains(r#"user="anna" role=operator op="remove channel""#), "{}", setup.log());
+
+        let ca = place.path("ca.pem");
+        fs::write(&ca, place.ask(MACHINE, Some("key"), &["proa-key", "ca"]).stdout).unwrap();
+        for (path, operation) in [("pre-reboot", "take"), ("steady-state", "release")] {
+            let mut curl = place.network.command(OPERATOR, "curl".as_ref());
+            curl.args(["-fsS", "--cacert", &text(&ca), "--cert", &anna, "-H", "fleet-lock-protocol: true"]);
+            curl.args([
+                "-d",
+                r#"{"client_params":{"id":"m1","group":"web"}}"#,
+                &format!("https://10.99.0.1:3333/v1/{path}"),
+            ]);
+            wait_for("FleetLock", || curl.output().unwrap().status.success().then_some(()));
+            let log = fs::read_to_string(place.path("locksmithd.log")).unwrap();
+            let line = format!(
+                r#"user="anna" role=operator op="{operation} reboot lock" object="web/m1" result="ok""#
+            );
+            assert!(log.contains(&line), "{log}");
+        }
+    });
+}

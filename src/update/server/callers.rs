@@ -12,7 +12,7 @@ use std::{
 };
 
 use http::{Method, StatusCode, header, request::Parts};
-use proa_key::{OUT_PREFIX, Role, ShutOut};
+use proa_key::Role;
 use proa_net::tls::{
     Guest, Pass, TlsError, certificates,
     request_signature::{self, Subject, Verifier},
@@ -150,9 +150,7 @@ fn forbidden(reason: &str) -> Refused {
 }
 
 async fn refuse_revoked(store: &Store, subject: &Subject, now_unix_s: u64) -> Result<(), Refused> {
-    let value = store.get_foreign(format!("{OUT_PREFIX}{}", subject.name)).await?;
-    let revoked_unix_s = value.and_then(|value| std::str::from_utf8(&value).ok()?.trim().parse().ok());
-    let revoked = ShutOut(revoked_unix_s.map(|unix_s| (subject.name.clone(), unix_s)).into_iter().collect());
+    let (_, revoked) = proa_etcd_client::identities::revoked(&store.client).await?;
     match revoked.has(&subject.name, subject.issued_unix_s, now_unix_s) {
         true => Err(forbidden(&format!("the identity of {} was revoked", subject.name))),
         false => Ok(()),

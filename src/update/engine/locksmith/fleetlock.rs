@@ -89,6 +89,7 @@ async fn answer(request: Request<Incoming>, store: &Store) -> Response<Full<Byte
 async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refusal> {
     let protocol = request.headers().get("fleet-lock-protocol").and_then(|value| value.to_str().ok());
     let operation = operation(request.method().as_str(), request.uri().path(), protocol)?;
+    let (user, role) = caller(&request);
     let reading = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
     let body = match tokio::time::timeout(REQUEST_TIMEOUT, reading).await {
         Ok(Ok(body)) => body.to_bytes(),
@@ -120,6 +121,18 @@ async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refu
     if before != after {
         let verb = if takes { "took" } else { "gave back" };
         tracing::info!("FleetLock: {} {verb} the reboot lock", client.id);
+        let operation = if takes { "take reboot lock" } else { "release reboot lock" };
+        let object = format!("{}/{}", client.group, client.id);
+        let object = object.trim_start_matches('/').as_bytes();
+        proa_base::audit::Entry { user: &user, role, operation, object }.changed();
     }
     Ok(())
+}
+
+/// The caller's name and role for the audit log; its address if it has no identity.
+fn caller(request: &Request<Incoming>) -> (String, &'static str) {
+    let guest = request.extensions().get::<proa_net::tls::Guest>();
+    let address = request.extensions().get::<std::net::SocketAddr>().map(|peer| peer.ip().to_string());
+    let name = guest.and_then(|guest| guest.name.clone()).or(address).unwrap_or_default();
+    (name, guest.map_or("anonymous", |guest| guest.role.as_str()))
 }
