@@ -18,7 +18,7 @@ use super::{Context, emit, emit_bytes, go, json};
 
 pub const ENDPOINT: &[Flag] = &[switch("cluster", "all endpoints of the member list")];
 pub const DEFRAG: &[Flag] =
-    &[ENDPOINT[0], value("data-dir", "not supported: a member that starts gives space back by itself")];
+    &[ENDPOINT[0], value("data-dir", "defragment this data directory of a stopped member instead")];
 pub const HASH_KV: &[Flag] =
     &[switch("cluster", "all endpoints of the member list"), value("rev", "up to this revision")];
 
@@ -295,9 +295,7 @@ fn print_alarms(context: &Context, answer: &AlarmResponse) {
 
 pub async fn defrag(context: &Context) -> Result<(), Failure> {
     if context.args.get("data-dir").is_some() {
-        let text =
-            "--data-dir is not supported, leave it out: a member that starts gives space back by itself";
-        return Err(Failure::flag(text));
+        return super::snapshot::defrag_offline(&context.args);
     }
     let mut failed = false;
     for endpoint in endpoints(context).await? {

@@ -1,4 +1,4 @@
-//! `snapshot save|status|restore`: the store in a file of etcd's format.
+//! `snapshot save|status|restore`: the store in a file of etcd's format; and offline defragmentation.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -6,14 +6,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use proa_etcd_member::log_dir;
-use proa_etcd_member::node::NewMember;
-use proa_etcd_member::snapshot::{Hash, Past, Restore, Snapshot, restore as make};
+use proa_etcd_member::node::{NewMember, is_member};
+use proa_etcd_member::snapshot::{Hash, Past, Restore, Snapshot, defragment, restore as make};
 use proa_etcd_server::config::Cluster;
 use serde_json::json;
 
 use super::args::{Args, Flag, switch, value};
 use super::failure::Failure;
-use super::print::{Format, human_bytes, line, table};
+use super::print::{Format, Printer, human_bytes, line, table};
 use super::{Context, emit};
 
 pub const RESTORE: &[Flag] = &[
@@ -34,8 +34,8 @@ pub const RESTORE: &[Flag] = &[
 /// revision behind it. Source: the figure in etcd's guide to recovery.
 const BUMP: i64 = 1_000_000_000;
 
-fn only_file(context: &Context) -> Result<&Path, Failure> {
-    match context.args.rest.as_slice() {
+fn only_file(args: &Args) -> Result<&Path, Failure> {
+    match args.rest.as_slice() {
         [file] => Ok(Path::new(file)),
         [] => Err(Failure::args("snapshot expects one argument: FILE")),
         _ => Err(Failure::args("snapshot expects one argument: FILE, and nothing behind it")),
@@ -43,7 +43,7 @@ fn only_file(context: &Context) -> Result<&Path, Failure> {
 }
 
 pub async fn save(context: &Context) -> Result<(), Failure> {
-    let path = only_file(context)?;
+    let path = only_file(&context.args)?;
     // One member's state and no mixture.
     let [_] = context.endpoints.as_slice() else {
         return Err(Failure::args("snapshot must be requested to one selected node, not multiple"));
@@ -86,8 +86,12 @@ async fn receive(context: &Context, part: &Path) -> Result<(), Failure> {
 }
 
 pub async fn status(context: &Context) -> Result<(), Failure> {
-    context.printer.refuse(&[Format::Protobuf])?;
-    let path = only_file(context)?;
+    print_status(&context.args, context.printer.format)
+}
+
+pub fn print_status(args: &Args, format: Format) -> Result<(), Failure> {
+    Printer { format, hex: false, value_only: false }.refuse(&[Format::Protobuf])?;
+    let path = only_file(args)?;
     let found = Snapshot::open(path).and_then(|snapshot| snapshot.summary());
     let found = found.map_err(|error| Failure::error(error.to_string()))?;
     let size = i64::try_from(found.total_bytes).unwrap_or(i64::MAX);
@@ -97,7 +101,7 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
         found.total_keys.to_string(),
         human_bytes(size),
     ];
-    emit(&match context.printer.format {
+    emit(&match format {
         Format::Json => line(&json!({
             "hash": found.hash, "revision": found.revision, "totalKey": found.total_keys, "totalSize": size,
         })),
@@ -132,8 +136,11 @@ fn past(args: &Args) -> Result<Past, Failure> {
 }
 
 pub async fn restore(context: &Context) -> Result<(), Failure> {
-    let file = only_file(context)?;
-    let args = &context.args;
+    restore_file(&context.args)
+}
+
+pub fn restore_file(args: &Args) -> Result<(), Failure> {
+    let file = only_file(args)?;
     let past = past(args)?;
     let text = |name, otherwise: &str| args.get(name).unwrap_or(otherwise).to_owned();
     let name = text("name", "default");
@@ -157,7 +164,6 @@ pub async fn restore(context: &Context) -> Result<(), Failure> {
         },
         hash: if args.is_on("skip-hash-check") { Hash::Skipped } else { Hash::Checked },
         past,
-        changes: Vec::new(),
     };
     let found = make(&wanted).map_err(|error| Failure::error(error.to_string()))?;
     let (dir, head) = (wanted.data_dir.display(), found.head);
@@ -166,6 +172,25 @@ pub async fn restore(context: &Context) -> Result<(), Failure> {
         _ => String::new(),
     };
     emit(&format!("Snapshot restored into {dir} at revision {}{gone}\n", head.revision));
+    Ok(())
+}
+
+/// `defrag --data-dir`.
+pub fn defrag_offline(args: &Args) -> Result<(), Failure> {
+    let data_dir = args.get("data-dir").filter(|path| !path.is_empty());
+    let data_dir = Path::new(data_dir.ok_or_else(|| Failure::flag("defrag requires --data-dir=DIRECTORY"))?);
+    let path = data_dir.display();
+    if !is_member(data_dir) && data_dir.join("member/snap/db").exists() {
+        emit(&format!(
+            "Nothing to defragment: {path} holds upstream etcd's data, and migration drops its free pages\n"
+        ));
+        return Ok(());
+    }
+    let sizes =
+        defragment(data_dir).map_err(|error| Failure::error(format!("cannot defragment: {error}")))?;
+    let [before, after] = [sizes.before_bytes, sizes.after_bytes]
+        .map(|bytes| human_bytes(i64::try_from(bytes).unwrap_or(i64::MAX)));
+    emit(&format!("Finished defragmenting {path}: {before} before, {after} after\n"));
     Ok(())
 }
 

@@ -18,7 +18,7 @@ mod explained;
 mod op;
 mod pair;
 mod peer;
-mod random;
+pub mod random;
 mod shrink;
 mod tally;
 mod v2;

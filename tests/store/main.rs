@@ -19,6 +19,7 @@ mod kill;
 mod leases;
 mod members;
 mod metrics;
+mod migration;
 mod names;
 mod openssl;
 mod proxy;

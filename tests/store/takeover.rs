@@ -2,56 +2,20 @@
 //!
 //! `PROA_TAKEOVER_REVISIONS` is how many revisions a larger store has, if one is to be tried.
 
-use std::collections::BTreeMap;
-use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use proa_etcd_client::api::etcdserverpb::{PutRequest, RangeRequest};
 use proa_etcd_client::api::mvccpb::Event;
 use proa_etcd_client::{Client, WatchItem};
 use proa_test_support::etcd;
-use proa_test_support::etcd::{Member, PATIENCE, debian, free_url, proa, wait_for};
+use proa_test_support::etcd::{Member, PATIENCE, free_url, proa, wait_for};
 use prost::Message;
 use tokio_stream::StreamExt;
 
-/// The original, ended with its owner.
-struct Original {
-    child: Child,
-    url: String,
-}
-
-impl Original {
-    /// Starts it on the data of a member that is described as ours are.
-    fn start(member: &Member, flags: &[&str]) -> Self {
-        Self::of("3.4", member, flags)
-    }
-
-    /// The same by a version.
-    fn of(version: &str, member: &Member, flags: &[&str]) -> Self {
-        let log = File::create(member.data_dir.with_extension("original.log")).unwrap();
-        let mut command = Command::new(debian(version).join("etcd"));
-        command.env_clear().args(member.args()).args(["--enable-v2", "--log-outputs=stderr"]).args(flags);
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        Self { child, url: member.client_url.clone() }
-    }
-
-    fn end(&mut self, signal: &str) {
-        let status = Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap();
-        assert!(status.success());
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Original {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
+use crate::migration::upstream::{Upstream, files};
 
 fn ask(api: &str, url: &str, line: &str) -> Result<String, String> {
     let mut command = Command::new(proa());
@@ -110,17 +74,10 @@ fn fill(url: &str) {
     ok("2", url, "set /v2/word hello2");
 }
 
-/// Every file below a folder, with its bytes.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => found.extend(files(&path)),
-            false => drop(found.insert(path.clone(), std::fs::read(path).unwrap())),
-        }
-    }
-    found
+/// Gives etcd its files back, as the manual describes.
+fn roll_back(ours: &Member) {
+    std::fs::remove_file(ours.data_dir.join("member")).unwrap();
+    std::fs::rename(ours.data_dir.join("member.before-proa"), ours.data_dir.join("member")).unwrap();
 }
 
 #[test]
@@ -135,7 +92,7 @@ fn a_member_takes_the_place_of_etcd_and_gives_it_back() {
     ] {
         let folder = tempfile::tempdir().unwrap();
         let mut ours = member(folder.path());
-        let mut original = Original::of(version, &ours, flags);
+        let mut original = Upstream::start(version, &ours, flags);
         fill(&original.url);
         let before = state(&original.url);
         let last = ok("3", &original.url, "put last one");
@@ -159,13 +116,14 @@ fn a_member_takes_the_place_of_etcd_and_gives_it_back() {
         assert_eq!(state(&url), before, "{case}: {}", ours.stderr());
         assert!(ours.stderr().contains("took over the data of etcd"), "{}", ours.stderr());
         ours.kill();
-        assert!(files(&ours.data_dir.join("member")) == kept, "{case}: the files of etcd have changed");
         ours.start();
         assert_eq!(ok("3", &url, "get counter --print-value-only"), "3\n", "{case}: a second start");
         ours.kill();
 
         // Back to the original: what it had is there.
-        let again = Original::of(version, &ours, flags);
+        roll_back(&ours);
+        assert!(files(&ours.data_dir.join("member")) == kept, "{case}: the files of etcd have changed");
+        let again = Upstream::start(version, &ours, flags);
         assert_eq!(ok("3", &again.url, "get last --print-value-only"), "one\n", "{case}");
     }
 }
@@ -248,7 +206,7 @@ fn a_large_store_is_taken_over() {
     for version in ["3.4", "3.5"] {
         let folder = tempfile::tempdir().unwrap();
         let mut ours = member(folder.path());
-        let mut original = Original::of(version, &ours, &flags);
+        let mut original = Upstream::start(version, &ours, &flags);
         fill(&original.url);
         load(&original.url, revisions);
         // It is killed while clients write.
@@ -268,8 +226,9 @@ fn a_large_store_is_taken_over() {
         let (state_of_ours, history_of_ours) = (state(&ours.client_url), history(&ours.client_url));
         ours.kill();
         // Its files are as they were, so it can be asked what is right.
+        roll_back(&ours);
         let begun = Instant::now();
-        let again = Original::of(version, &ours, &flags);
+        let again = Upstream::start(version, &ours, &flags);
         let after_of_etcd = served(&again.url, begun);
         println!(
             "{} revisions of etcd {version} are served after {after:.1?}, by etcd itself after {after_of_etcd:.1?}",
@@ -282,35 +241,13 @@ fn a_large_store_is_taken_over() {
 }
 
 #[test]
-fn a_log_on_a_disk_of_its_own_is_taken_over_and_kept_there() {
-    let folder = tempfile::tempdir().unwrap();
-    let wal = folder.path().join("wal");
-    let mut ours = member(folder.path());
-    ours.add_flags(&[&format!("--wal-dir={}", wal.display())]);
-    let mut original = Original::start(&ours, &[]);
-    ok("3", &original.url, "put k v");
-    original.end("-KILL");
-    ours.start();
-    assert_eq!(ok("3", &ours.client_url, "get k --print-value-only"), "v\n");
-    ours.kill();
-    assert!(std::fs::read_dir(wal.join("log")).unwrap().count() > 0);
-    // As a start leaves it that ends before its last step.
-    std::fs::remove_file(ours.data_dir.join("identity")).unwrap();
-    for _ in 0..2 {
-        ours.start();
-        assert_eq!(ok("3", &ours.client_url, "get k --print-value-only"), "v\n");
-        ours.kill();
-    }
-}
-
-#[test]
 fn one_of_several_says_what_to_do() {
     let folder = tempfile::tempdir().unwrap();
     let peers = [free_url(), free_url()];
     let cluster = format!("m1={},m2={}", peers[0], peers[1]);
     let mut ours = Member::new(folder.path(), "m1", &peers[0], &cluster, &[]);
     let other = Member::new(folder.path(), "m2", &peers[1], &cluster, &[]);
-    let mut originals = [Original::start(&ours, &[]), Original::start(&other, &[])];
+    let mut originals = [Upstream::start("3.4", &ours, &[]), Upstream::start("3.4", &other, &[])];
     ok("3", &ours.client_url, "put k v");
     originals.iter_mut().for_each(|original| original.end("-TERM"));
     ours.start();

@@ -222,6 +222,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
             () = signals.stop() => return Ok(()),
         }
     }
+    takeover::check(&config.data_dir)?;
     log_dir::settle(&config.data_dir, config.log_dir.as_deref())?;
     let lan = lan_config(config, machine)?;
     let place = tokio::select! {
@@ -245,6 +246,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         .map_err(|error| RunError::System { what: "starting the member", source: error.into() })??;
     *started = Some(node.clone());
     watchdog.watch(&node);
+    takeover::mark_checked(&config.data_dir);
     let (end, ending) = Ending::new();
     let front = front(config, &node, jwt, ending);
     let database = config.data_dir.join("db");

@@ -164,6 +164,11 @@ impl Database {
         durable
     }
 
+    /// Runs a full RocksDB compaction, which frees the space of deleted entries. Blocks.
+    pub fn compact(&self) {
+        self.open.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+    }
+
     /// Size on disk and in memory; cheap.
     pub fn size(&self) -> Size {
         self.open.size()

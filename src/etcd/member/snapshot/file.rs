@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use proa_etcd_store::snapshot::bolt::{BadFile, Bolt, Bytes, Summary};
+use proa_etcd_store::snapshot::migration::MigrationError;
 use sha2::{Digest, Sha256};
 
 use crate::database::DatabaseError;
@@ -48,6 +49,21 @@ pub enum SnapshotError {
         /// The folder.
         path: PathBuf,
     },
+    /// The temporary name of the new data directory is used by something else.
+    #[error("{} exists and is not left over from an interrupted restore; move it away", path.display())]
+    Occupied {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The directory holds no member.
+    #[error("{} is not an etcd data directory; check --data-dir", data_dir.display())]
+    NoMember {
+        /// The directory.
+        data_dir: PathBuf,
+    },
+    /// The WAL of upstream etcd cannot be replayed.
+    #[error(transparent)]
+    Migration(#[from] MigrationError),
     /// A backup must not change what it is made of.
     #[error("{} lies in {}, which is not to be changed; give a folder elsewhere", path.display(), data_dir.display())]
     Inside {

@@ -1,11 +1,11 @@
 //! From a snapshot file to a data dir.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use proa_etcd_api::command::Command;
 use proa_etcd_store::snapshot::bolt::Bolt;
+use proa_etcd_store::snapshot::migration::{HashPassword, MigrationError, Replay};
 use proa_etcd_store::snapshot::{Imported, Past, attachments, import};
-use proa_etcd_store::{Corrupt, Machine, Writes};
+use proa_etcd_store::{Corrupt, Entry, Head, Machine};
 
 use super::file::{Hash, Snapshot, SnapshotError};
 use super::whole::make_whole;
@@ -13,7 +13,7 @@ use crate::database::{self, Database};
 use crate::log_dir;
 use crate::node::{NewMember, NodeError, create_from};
 
-/// Changes that are stored in one write. Each may have the 1.5 MiB of a request.
+/// Lease attachments per write. Each key may have the 1.5 MiB of a request.
 const AT_ONCE: usize = 100;
 
 /// What is to be made of a snapshot.
@@ -31,48 +31,73 @@ pub struct Restore {
     pub hash: Hash,
     /// What becomes of revisions that clients remember.
     pub past: Past,
-    /// What happened after the snapshot was made.
-    pub changes: Vec<Command>,
 }
 
-/// Makes a data dir from a snapshot. It appears whole or not at all: until it
-/// is complete it has `.part` behind its name.
+/// Makes a data dir from a snapshot. It appears whole or not at all.
 ///
 /// # Errors
 /// [`SnapshotError`].
 pub fn restore(wanted: &Restore) -> Result<Imported, SnapshotError> {
-    let snapshot = Snapshot::open(&wanted.file)?;
-    snapshot.check(wanted.hash)?;
-    make_whole(&wanted.data_dir, |part| fill(&snapshot, part, wanted))
+    create(wanted, None)
 }
 
-fn fill(snapshot: &Snapshot, part: &Path, wanted: &Restore) -> Result<Imported, SnapshotError> {
-    log_dir::settle(part, wanted.log_dir.as_deref())?;
-    create_from(part, &wanted.member, |path| {
-        let (database, imported) = database::fill(path, |store| {
-            let imported = Bolt::open(snapshot).and_then(|bolt| import(&bolt, wanted.past, store));
-            imported.map_err(|error| snapshot.bad(error))
-        })?;
-        finish(&database, &wanted.changes).map_err(NodeError::from)?;
-        Ok((database, imported))
+/// Creates a data directory from etcd's database and the replay of its WAL.
+///
+/// # Errors
+/// [`SnapshotError`]; nothing is left of the new directory.
+pub fn migrate(
+    wanted: &Restore,
+    replay: &mut Replay,
+    hash: &HashPassword<'_>,
+) -> Result<Imported, SnapshotError> {
+    create(wanted, Some((replay, hash)))
+}
+
+fn create(
+    wanted: &Restore,
+    wal: Option<(&mut Replay, &HashPassword<'_>)>,
+) -> Result<Imported, SnapshotError> {
+    let snapshot = Snapshot::open(&wanted.file)?;
+    snapshot.check(wanted.hash)?;
+    make_whole(&wanted.data_dir, |part| {
+        log_dir::settle(part, wanted.log_dir.as_deref())?;
+        create_from(part, &wanted.member, |path| {
+            let (database, mut imported) = database::fill(path, |store| {
+                let mut store = |entry: Entry| {
+                    if wal.as_ref().is_none_or(|(replay, _)| replay.keeps(&entry.0)) {
+                        store(entry);
+                    }
+                };
+                let imported = Bolt::open(&snapshot).and_then(|bolt| import(&bolt, wanted.past, &mut store));
+                imported.map_err(|error| snapshot.bad(error))
+            })?;
+            attach_leases(&database).map_err(NodeError::from)?;
+            if let Some((replay, hash)) = wal {
+                imported.head = apply_wal(&database, replay, hash)?;
+            }
+            Ok((database, imported))
+        })
     })
 }
 
-/// Does what needs a store that can be read.
-fn finish(database: &Database, changes: &[Command]) -> Result<(), Corrupt> {
+fn attach_leases(database: &Database) -> Result<(), Corrupt> {
     let view = database.snapshot();
     let mut attached = attachments(&view)?.peekable();
     while attached.peek().is_some() {
         database.write(&attached.by_ref().take(AT_ONCE).collect());
     }
-    let mut machine = Machine::load(&view)?;
+    Ok(())
+}
+
+fn apply_wal(
+    database: &Database,
+    replay: &mut Replay,
+    hash: &HashPassword<'_>,
+) -> Result<Head, MigrationError> {
+    let mut machine = Machine::load(&database.snapshot())?;
     machine.tell_previous(false);
-    for changes in changes.chunks(AT_ONCE) {
-        let mut writes = Writes::default();
-        let view = database.snapshot();
-        // What was refused is refused again.
-        changes.iter().for_each(|change| drop(machine.apply(&view, &mut writes, change)));
+    while let Some(writes) = replay.next_batch(&mut machine, &database.snapshot(), hash)? {
         database.write(&writes);
     }
-    Ok(())
+    Ok(machine.head())
 }

@@ -96,6 +96,10 @@ fn put_version(
     if last >= Some(place) {
         return Err(bad("key", key, "there is another change of this revision"));
     }
+    // `etcdutl snapshot restore --bump-revision` marks the new revision with an empty entry.
+    if value.is_empty() {
+        return Ok(place);
+    }
     let kv = read_kv(value).ok_or_else(|| bad("key", key, "its value is no entry"))?;
     let Kv { key: name, mod_revision, record } = kv;
     match kind {

@@ -13,9 +13,9 @@ mod carry;
 mod export;
 mod import;
 mod messages;
+pub mod migration;
 #[cfg(test)]
 mod tests;
-pub mod wal;
 
 pub use carry::{Carried, carried};
 pub use export::{ExportError, Stamp, plan, write};

@@ -10,12 +10,14 @@
 
 mod head;
 mod history;
+mod import;
 mod keys;
 mod read;
 mod tree;
 
 pub use head::{Head, Known};
 pub use history::{HISTORY_BYTES, Past, Rules, Watch, past};
+pub(crate) use import::{ImportedTree, import, skip_indexes};
 pub(crate) use keys::{ALL, ALL_END};
 pub use keys::{EVENTS, EVENTS_END, NODES, event as event_key, split_event};
 pub(crate) use read::asks_users;
