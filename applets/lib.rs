@@ -51,6 +51,7 @@ pub const APPLETS: &[&Applet] = &[
     &dockerd::APPLET,
     &etcd::APPLET,
     &etcdctl::APPLET,
+    &etcdctl::etcdutl::APPLET,
     &fleetctl::APPLET,
     &fleetd::APPLET,
     &init::APPLET,

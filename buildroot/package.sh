@@ -37,8 +37,8 @@ tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE
     zstd -q -f -T0 -12 --long=27 -o build/proa.tar.zst.part
 mv build/proa.tar.zst.part build/proa.tar.zst
 
-# Debian has an etcd, an etcdctl and a docker, too, whose pages and completions keep their places.
-# postinst gives the names of the first two to ours where Debian's are not installed.
+# Debian has an etcd, an etcdctl, an etcdutl and a docker, too, whose pages and completions keep their places.
+# postinst gives the names of the first three to ours where Debian's are not installed.
 package=$work/deb
 mkdir -p "$package"/{DEBIAN,usr/bin,usr/lib/systemd,usr/share/doc/proa}
 mv "$tree/lib/systemd/system" "$package/usr/lib/systemd/system"
@@ -47,7 +47,7 @@ rm -r "$tree/lib" "$tree/share/doc"
 mv "$tree" "$package/usr/lib/proa"
 for program in "$package"/usr/lib/proa/bin/*; do
     case ${program##*/} in
-    etcd | etcdctl | proa-qemu) ;;
+    etcd | etcdctl | etcdutl | proa-qemu) ;;
     *) ln -s "../lib/proa/bin/${program##*/}" "$package/usr/bin/" ;;
     esac
 done

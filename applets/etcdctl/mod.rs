@@ -8,6 +8,7 @@ mod completion;
 mod dialect;
 mod discovery;
 mod endpoints;
+pub mod etcdutl;
 mod failure;
 mod go;
 mod help;
@@ -225,6 +226,7 @@ fn run(words: &[String], dialect: Option<Dialect>) -> Result<Option<Vec<String>>
     let found = match command.words {
         // They work with files alone.
         ["completion"] | ["snapshot", "status" | "restore"] => Vec::new(),
+        ["defrag"] if args.get("data-dir").is_some() => Vec::new(),
         _ => runtime.block_on(discovered(&args))?,
     };
     let endpoints = if found.is_empty() { given_endpoints(&args) } else { found };

@@ -11,6 +11,7 @@ mod differential;
 mod etcdctl_commands;
 mod etcdctl_tls;
 mod etcdctl_units;
+mod etcdutl;
 mod fallback;
 mod gateway;
 mod grpc_protocol;

@@ -5,7 +5,7 @@ use std::path::Path;
 use proa_etcd_member::log_dir;
 use proa_etcd_member::snapshot::{Carried, SnapshotError, backup as copy};
 
-use super::super::args::{Flag, switch, value};
+use super::super::args::{Args, Flag, switch, value};
 use super::super::emit;
 use super::{Context, End};
 
@@ -22,13 +22,15 @@ pub const BACKUP: &[Flag] = &[
 
 pub async fn backup(context: &Context) -> Result<(), End> {
     context.no_arguments()?;
-    let args = &context.args;
+    copy_data_dir(&context.args, if context.args.is_on("with-v3") { Carried::All } else { Carried::V2 })
+}
+
+pub fn copy_data_dir(args: &Args, what: Carried) -> Result<(), End> {
     let folder = |flag: &str| match args.get(flag) {
         Some(path) if !path.is_empty() => Ok(Path::new(path)),
         Some(_) | None => Err(End::plain(format!("backup: needs --{flag}=FOLDER"))),
     };
     let (data_dir, backup_dir) = (folder("data-dir")?, folder("backup-dir")?);
-    let what = if args.is_on("with-v3") { Carried::All } else { Carried::V2 };
     let wal_dir = args.get("backup-wal-dir").filter(|path| !path.is_empty());
     let log_dir = wal_dir.and_then(|path| log_dir::elsewhere(backup_dir, Path::new(path)));
     copy(data_dir, backup_dir, log_dir.as_deref(), what).map_err(|error| {

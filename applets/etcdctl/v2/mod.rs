@@ -3,7 +3,7 @@
 //! What is printed, and the exit status, are those of etcdctl 3.4 in its v2 mode.
 
 mod auth;
-mod backup;
+pub mod backup;
 mod keys;
 mod members;
 mod node;
