@@ -10,7 +10,7 @@ const NOT_OWNER: u32 = 0o077;
 /// Marks a directory that is made for sharing, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 /// A member's entries in its data directory, up to the first dot of their names. `member` is etcd's.
-const OWN_ENTRIES: [&str; 10] = [
+const OWN_ENTRIES: [&str; 11] = [
     "address",
     "copied",
     "db",
@@ -20,6 +20,7 @@ const OWN_ENTRIES: [&str; 10] = [
     "installing",
     "log",
     "member",
+    "no-etcd-data",
     "taken-over",
 ];
 /// The start of the names of directories into which a member moves its data.
