@@ -89,7 +89,7 @@ impl Flood {
         let script = r#"trap '' PIPE; for _ in $(seq "$1"); do exec {fd}<>"/dev/tcp/$2" || exit; printf %s "$3" >&$fd; done
             echo held; read -r"#;
         let mut bash = place.network.command(computer, "bash".as_ref());
-        bash.args(["-c", script, "bash", &(OPEN_FILES + 200).to_string(), to, request]);
+        bash.args(["-c", script, "bash", &(OPEN_FILES + 50).to_string(), to, request]);
         let mut child = bash.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();

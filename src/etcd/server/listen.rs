@@ -29,7 +29,7 @@ use crate::together::{Arrived, Together};
 /// Connections of clients; each takes a descriptor and some 10 KiB.
 pub(crate) const CLIENT_LIMITS: Limits = Limits::of(8192);
 /// The same for a port of metrics: a handful of programs ask there.
-pub(crate) const METRICS_LIMITS: Limits = Limits::of(128);
+pub(crate) const METRICS_LIMITS: Limits = Limits { is_secondary: true, ..Limits::of(128) };
 /// Requests at a time on one connection, whatever `--max-concurrent-streams` says.
 /// etcd's default is no limit; a client that keeps one connection for everything
 /// must not meet this one.

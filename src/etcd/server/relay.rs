@@ -27,7 +27,7 @@ use crate::settings::{domain, label};
 use records::Records;
 
 /// Connections passed on at a time; each has two sockets and 16 KiB of buffers.
-const LIMITS: Limits = Limits { descriptors_each: 2, ..Limits::of(4096) };
+const LIMITS: Limits = Limits { descriptors_each: 2, pending: 2048, ..Limits::of(4096) };
 /// Longest wait for one member to take a connection.
 const DIAL: Duration = Duration::from_secs(1);
 /// How long a member that took no connection is asked last. Source: etcd's

@@ -13,7 +13,9 @@ const MIN_AGE: Duration = Duration::from_secs(1);
 /// address, these belong to the daemons that were there before the one that leaks.
 const SPARED: usize = 64;
 /// File descriptors left for the rest of the process, at most a quarter of all.
-const SPARE_DESCRIPTORS: usize = 1024;
+const SPARE_DESCRIPTORS: usize = 4096;
+/// No limit is scaled below this.
+const MIN_LIMIT: usize = 16;
 
 /// The capacity of one listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,21 +28,25 @@ pub struct Limits {
     pub pending: usize,
     /// File descriptors that an admitted connection needs.
     pub descriptors_each: usize,
+    /// Whether the process has a larger listener. This one then gets only an eighth of the file
+    /// descriptors, out of those that the larger one leaves.
+    pub is_secondary: bool,
 }
 
 impl Limits {
     /// `shared` connections, and an eighth more for machines and operators.
     pub const fn of(shared: usize) -> Self {
-        Self { shared, reserved: shared.div_ceil(8), pending: 512, descriptors_each: 1 }
+        Self { shared, reserved: shared.div_ceil(8), pending: 512, descriptors_each: 1, is_secondary: false }
     }
 
     /// Scales the limits down to a process with this many file descriptors: one that runs out of
     /// them accepts nobody, whatever is reserved.
     #[must_use]
     pub fn fit(self, descriptors: usize) -> Self {
+        let descriptors = if self.is_secondary { descriptors / 8 } else { descriptors };
         let usable = descriptors - SPARE_DESCRIPTORS.min(descriptors / 4);
         let wanted = (self.shared + self.reserved) * self.descriptors_each + self.pending;
-        let scale = |limit: usize| (limit * usable.min(wanted) / wanted).max(2);
+        let scale = |limit: usize| (limit * usable.min(wanted) / wanted).max(limit.min(MIN_LIMIT));
         Self {
             shared: scale(self.shared),
             reserved: scale(self.reserved),

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const LIMITS: Limits = Limits { shared: 8, reserved: 2, pending: 4, descriptors_each: 1 };
+const LIMITS: Limits = Limits { shared: 8, reserved: 2, pending: 4, ..Limits::of(8) };
 
 fn ip(last: u8) -> IpAddr {
     IpAddr::from([10, 0, 0, last])
@@ -83,6 +83,12 @@ fn limits_shrink_to_the_file_descriptors() {
         let Limits { shared, reserved, pending, .. } = limits.fit(descriptors);
         assert!(shared + reserved + pending < descriptors, "{descriptors}");
         assert!(shared > descriptors / 2 && reserved >= 16, "{descriptors}");
+    }
+    let secondary = Limits { is_secondary: true, ..Limits::of(128) };
+    for descriptors in [512, 1024, 4096, 10_000] {
+        let total = |limits: Limits| limits.shared + limits.reserved + limits.pending;
+        let both = total(limits.fit(descriptors)) + total(secondary.fit(descriptors));
+        assert!(both < descriptors * 9 / 10, "{descriptors}");
     }
 }
 

@@ -28,6 +28,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUE_POLL: Duration = Duration::from_millis(200);
 /// Pause after a failed accept, as when file descriptors run out, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Connections accepted before their tasks get a turn: until then no limit counts them.
+const ACCEPT_BATCH: u64 = 16;
 /// How long a stopping server accepts connections that were already under way: one round trip.
 const LAST_CALL: Duration = Duration::from_millis(50);
 /// At most one warning in this time: a flood must not fill the journal.
@@ -122,6 +124,9 @@ impl Server {
     {
         listener.keep_connections_alive();
         loop {
+            if self.next.load(Ordering::Relaxed).is_multiple_of(ACCEPT_BATCH) {
+                tokio::task::yield_now().await;
+            }
             match listener.accept().await {
                 Ok((socket, peer)) => self.spawn(peer, |ticket| handler(socket, ticket)),
                 Err(error) => {

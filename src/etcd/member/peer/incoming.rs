@@ -21,7 +21,7 @@ use crate::lock;
 use crate::metrics::METRICS;
 
 /// The reserve is for members: a few connections for each of seven. Others only ask questions.
-const LIMITS: Limits = Limits { reserved: 64, ..Limits::of(128) };
+const LIMITS: Limits = Limits { reserved: 64, is_secondary: true, ..Limits::of(128) };
 /// Members of other clusters that the log reports.
 const MAX_STRANGERS: usize = 64;
 /// Longest wait for a stranger to say who it is.
