@@ -98,6 +98,33 @@ fn a_container_gets_no_lease_in_a_full_store_and_writes_again_after_deleting() {
 }
 
 #[test]
+fn deletions_that_exceed_the_quota_do_not_block_operators() {
+    alone(|| {
+        let cluster = Cluster::start(1, &["--quota-backend-bytes=8388608", "--auto-compaction-retention=0"]);
+        let _fleetd = cluster.fleetd(1, "key");
+        let unit = cluster.place.path("web.service");
+        std::fs::write(&unit, "[Service]\nExecStart=/bin/sleep 1000\n").unwrap();
+        let anna = cluster.place.person("key", "anna", "operator", "1");
+        ok(cluster.user(&anna, &["fleetctl", "start", "--no-block", &text(&unit)]));
+        // A deletion stores the key again, so long keys make it as large as the put.
+        let put = |n: usize| {
+            said(&cluster.container(&["etcdctl", "put", &format!("k{n}{}", "x".repeat(100_000)), ""]))
+        };
+        (0..200).find(|n| put(*n).contains(NO_SPACE)).expect("the store refuses at some point");
+        ok(cluster.container(&["etcdctl", "del", "--prefix", "k"]));
+        wait_for("the alarm", || {
+            ok(cluster.root(&["etcdctl", "alarm", "list"])).contains("NOSPACE").then_some(())
+        });
+
+        assert!(said(&cluster.root(&["etcdctl", "put", "other", "1"])).contains(NO_SPACE));
+        assert!(said(&cluster.container(&["etcdctl", "lease", "grant", "60"])).contains(NO_SPACE));
+        ok(cluster.user(&anna, &["fleetctl", "stop", "--no-block", "web.service"]));
+        ok(cluster.root(&["locksmithctl", "lock", &machine_id(1)]));
+        ok(cluster.root(&["proa-key", "shut-out", "anna"]));
+    });
+}
+
+#[test]
 fn a_container_that_overwrites_one_key_is_never_refused() {
     alone(|| {
         let cluster = Cluster::start(1, &[QUOTA]);

@@ -370,7 +370,8 @@ fn front(config: &Config, node: &Node, jwt: Option<Jwt>, ending: Ending) -> Arc<
     let lessor = Lessor::start(node, Duration::from_millis(config.election_ms));
     let auth = Auth::start(node, &config.auth, jwt);
     let v2 = config.serves_v2.then(|| V2::start(node));
-    let space = Arc::new(Space::default());
+    let protected = [&config.protected.prefixes[..], &config.protected.v2_prefixes].concat();
+    let space = Arc::new(Space::new(config.programs.is_some().then(|| protected.clone())));
     let (serves_json, metrics) = (config.serves_json, config.metrics);
     let node = node.clone();
     let json_calls = Arc::new(Semaphore::new((config.max_streams as usize).min(Semaphore::MAX_PERMITS)));
@@ -378,7 +379,7 @@ fn front(config: &Config, node: &Node, jwt: Option<Jwt>, ending: Ending) -> Arc<
     if let Some(pass) = &config.programs {
         crate::identities::start(&node, pass.file().to_owned());
     }
-    node.set_essential_prefixes([&config.protected.prefixes[..], &config.protected.v2_prefixes].concat());
+    node.set_essential_prefixes(protected);
     Arc::new(Front {
         node,
         hub,

@@ -13,7 +13,7 @@ use proa_etcd_api::command::{Command, command::Op};
 use proa_etcd_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use proa_etcd_member::database::Size;
 use proa_etcd_member::node::{LOW_BYTES, Node};
-use proa_etcd_store::{Raiser, Reply};
+use proa_etcd_store::{Raiser, Reply, is_essential, takes_space};
 
 /// How often the disk is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -26,11 +26,20 @@ const MERGING_BYTES: u64 = 96 << 20;
 /// Of the quota, what must be regained before writes are
 /// taken again, so that the alarm does not flutter.
 const REGAIN_PERCENT: u64 = 5;
+/// With a cluster key, the replicated alarm waits until the data is this many times the quota.
+/// Deletions cannot be refused and each one takes up to the size of what it deletes, so apps that
+/// stop at 90 % can still double their data. The alarm would then block operators, too.
+const RESERVE_TIMES_QUOTA: u64 = 3;
 
 /// What was last seen of the disk.
 #[derive(Debug, Default)]
 pub struct Space {
     low: AtomicBool,
+    /// Whether all growth is refused, by the replicated alarm.
+    exhausted: AtomicBool,
+    /// Prefixes that stay writable above the quota; `None` without a cluster key, where any client
+    /// could write there.
+    reserved_prefixes: Option<Vec<String>>,
     total_bytes: AtomicU64,
     in_use_bytes: AtomicU64,
     spare_bytes: AtomicU64,
@@ -47,6 +56,20 @@ struct Seen {
 }
 
 impl Space {
+    /// `reserved_prefixes` are those that only machines and operators can write, if there are such.
+    pub fn new(reserved_prefixes: Option<Vec<String>>) -> Self {
+        Self { reserved_prefixes, ..Self::default() }
+    }
+
+    /// Whether this member refuses `op` because of the quota.
+    pub fn refuses(&self, op: &Op) -> bool {
+        let may_use_reserve = || {
+            let prefixes = self.reserved_prefixes.as_deref();
+            !self.exhausted.load(Ordering::Relaxed) && prefixes.is_some_and(|all| is_essential(op, all))
+        };
+        self.is_low() && takes_space(op) && !may_use_reserve()
+    }
+
     /// Whether the quota is exceeded, so that writes that grow the database are to be refused.
     pub fn is_low(&self) -> bool {
         self.low.load(Ordering::Relaxed)
@@ -85,6 +108,8 @@ fn is_over_quota(was_short: bool, seen: Seen, quota_bytes: u64) -> bool {
 /// Measures the database and the disk for as long as the process lives.
 pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, quota_bytes: u64) {
     let mut alarms = None;
+    let has_reserve = space.reserved_prefixes.is_some();
+    let alarm_bytes = quota_bytes.saturating_mul(if has_reserve { RESERVE_TIMES_QUOTA } else { 1 });
     loop {
         let (look, at) = (folder.clone(), node.clone());
         match tokio::task::spawn_blocking(move || look_at(&look, at.view().view.size().in_use_bytes)).await {
@@ -94,6 +119,9 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
                 space.in_use_bytes.store(seen.in_use_bytes, Ordering::Relaxed);
                 space.spare_bytes.store(seen.free_bytes.saturating_sub(LOW_BYTES), Ordering::Relaxed);
                 space.low.store(is_over_quota(space.is_low(), seen, quota_bytes), Ordering::Relaxed);
+                let was_exhausted = space.exhausted.load(Ordering::Relaxed);
+                space.exhausted.store(is_over_quota(was_exhausted, seen, alarm_bytes), Ordering::Relaxed);
+                node.set_over_quota(has_reserve && space.is_low());
                 // A task of its own, because a proposal can take seconds.
                 alarms.get_or_insert_with(|| tokio::spawn(keep_alarms(Arc::clone(&space), node.clone())));
             }
@@ -114,7 +142,7 @@ async fn keep_alarms(space: Arc<Space>, node: Node) {
         let raised =
             tokio::task::spawn_blocking(move || (at.raiser(AlarmType::Nospace), at.orphaned_alarms()));
         let Ok((raiser, orphaned)) = raised.await else { return };
-        let (low, own_id) = (space.is_low(), node.now().member_id);
+        let (low, own_id) = (space.exhausted.load(Ordering::Relaxed), node.now().member_id);
         if must_change(raiser, low) && set_alarm(&node, own_id, low).await {
             tracing::warn!("alarm NOSPACE is {}", if low { "raised" } else { "cleared" });
         }

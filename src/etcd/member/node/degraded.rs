@@ -48,6 +48,7 @@ pub(super) struct Signals {
     pub(super) free_bytes: AtomicU64,
     /// The log cannot grow, and its preallocated space is nearly used up.
     pub(super) is_log_exhausted: AtomicBool,
+    is_over_quota: AtomicBool,
     pub(super) last_tick: Mutex<Instant>,
     /// Index of the last entry that was handed to the applier.
     pub(super) applying: AtomicU64,
@@ -62,6 +63,7 @@ impl Signals {
             log_steps,
             free_bytes: AtomicU64::new(u64::MAX),
             is_log_exhausted: AtomicBool::new(false),
+            is_over_quota: AtomicBool::new(false),
             last_tick: Mutex::new(Instant::now()),
             applying: AtomicU64::new(0),
             absent: Mutex::default(),
@@ -272,6 +274,11 @@ impl Node {
         self.shared.storage.free_bytes.store(free_bytes, Relaxed);
     }
 
+    /// Reports that the quota is exceeded although no replicated alarm is raised.
+    pub fn set_over_quota(&self, is_over: bool) {
+        self.shared.storage.is_over_quota.store(is_over, Relaxed);
+    }
+
     /// Sets the key prefixes below which small writes are accepted even without disk space.
     /// Can be set once.
     pub fn set_essential_prefixes(&self, prefixes: Vec<String>) {
@@ -297,10 +304,12 @@ impl Node {
         self.shared.storage.applying.load(Relaxed) > self.now().applied
     }
 
-    /// A lack of disk space as etcd's clients expect to see it. It is not in the replicated state.
+    /// A lack of space as etcd's clients expect to see it. It is not in the replicated state.
     pub fn disk_alarm(&self) -> Option<AlarmMember> {
-        let shortage = self.now().health.shortage?;
-        Some(AlarmMember { member_id: shortage.member_id, alarm: AlarmType::Nospace as i32 })
+        let status = self.now();
+        let over_quota = self.shared.storage.is_over_quota.load(Relaxed).then_some(status.member_id);
+        let member_id = status.health.shortage.map(|shortage| shortage.member_id).or(over_quota)?;
+        Some(AlarmMember { member_id, alarm: AlarmType::Nospace as i32 })
     }
 
     /// The members that raised a NOSPACE alarm themselves and cannot clear it, because they are down

@@ -156,7 +156,7 @@ impl Front {
     /// Checks a command and whether `by` may do it, has it agreed on and
     /// applied, and gives its answer.
     async fn propose(&self, by: &Requester, op: Op) -> Result<Reply, Status> {
-        if self.space.is_low() && proa_etcd_store::takes_space(&op) {
+        if self.space.refuses(&op) {
             return Err(refuse(EtcdError::NoSpace));
         }
         let command = Command { op: Some(op) };

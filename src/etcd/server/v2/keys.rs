@@ -190,7 +190,7 @@ pub async fn propose(front: &Arc<Front>, write: V2Write) -> Result<Arc<V2Event>,
 }
 
 async fn submit(front: &Front, op: Op) -> Result<Reply, EtcdError> {
-    if front.space.is_low() && proa_etcd_store::takes_space(&op) {
+    if front.space.refuses(&op) {
         return Err(EtcdError::NoSpace);
     }
     let command = Command { op: Some(op) };
