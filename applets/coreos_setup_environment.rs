@@ -20,10 +20,10 @@ pub const APPLET: Applet =
     Applet { name: "coreos-setup-environment", link: "/usr/bin/coreos-setup-environment", main, usage };
 
 fn usage() -> Usage {
-    let about =
-        "Tell units the machine's addresses, by COREOS_PUBLIC_IPV4 and COREOS_PRIVATE_IPV4 in a file.";
+    let about = "Write the machine's addresses to an environment file, as COREOS_PUBLIC_IPV4 and \
+         COREOS_PRIVATE_IPV4.";
     let file =
-        Argument { help: "the file to write, /etc/environment unless named", ..Argument::list("[FILE]")[0] };
+        Argument { help: "the file to write (default: /etc/environment)", ..Argument::list("[FILE]")[0] };
     Usage { arguments: vec![file], ..Usage::new(APPLET.name, about) }
 }
 
@@ -34,7 +34,7 @@ fn main(args: Vec<String>) -> ExitCode {
         [] => FILE,
         [path] if !path.starts_with('-') => path,
         _ => {
-            eprintln!("{}: give no more than the file to write, {FILE} unless named", APPLET.name);
+            eprintln!("{}: expected at most one argument, the file to write (default: {FILE})", APPLET.name);
             return ExitCode::FAILURE;
         }
     };

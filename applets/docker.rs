@@ -10,11 +10,11 @@ use std::process::ExitCode;
 pub const APPLET: Applet = Applet { name: "docker", link: "/usr/bin/docker", main, usage };
 
 fn usage() -> Usage {
-    let engine = "The engine is podman, which has a page for each command: podman-run(1).";
+    let engine = "The container engine is podman. Each command has a man page, such as podman-run(1).";
     Usage {
         arguments: Argument::list("COMMAND [ARG...]"),
         notes: vec![engine.to_owned()],
-        ..Usage::new(APPLET.name, "Run containers, as Docker's command line does.")
+        ..Usage::new(APPLET.name, "Run containers with Docker's command-line interface.")
     }
 }
 

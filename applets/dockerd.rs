@@ -11,12 +11,12 @@ use std::process::ExitCode;
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "dockerd", link: "/usr/bin/dockerd", main, usage };
 
-const PREPARE: &str = "make ready for containers, once after each start of the machine";
-const SERVE: &str = "answer at the socket that systemd has opened";
+const PREPARE: &str = "Prepare container storage and registry settings; runs once at each boot.";
+const SERVE: &str = "Serve the Docker API on the socket passed by systemd.";
 
 fn usage() -> Usage {
     let commands = vec![PROGRAM.usage("prepare", PREPARE), Usage::new("serve", SERVE)];
-    let about = "What a machine does for containers before the first one and beside them.";
+    let about = "Prepare the machine for containers, and serve the Docker API.";
     Usage { commands, ..Usage::new(APPLET.name, about) }
 }
 
@@ -33,8 +33,11 @@ fn main(args: Vec<String>) -> ExitCode {
         Some((word, [])) if word == "serve" => proa_docker_engine::serve(),
         _ => {
             let word = args.first().map_or("", String::as_str);
-            let otherwise = "dockerd --help lists the settings";
-            eprintln!("dockerd: say prepare or serve; {}", usage().hint(&args, word, otherwise));
+            let otherwise = "run 'dockerd --help' for usage";
+            eprintln!(
+                "dockerd: expected the command prepare or serve; {}",
+                usage().hint(&args, word, otherwise)
+            );
             return ExitCode::FAILURE;
         }
     };

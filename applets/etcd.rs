@@ -17,14 +17,17 @@ pub const APPLET: Applet = Applet { name: "etcd", link: "/usr/bin/etcd", main, u
 fn usage() -> Usage {
     // Flags may stand before and behind the word.
     let started = |usage: Usage| {
-        let commands = vec![Usage::new("start", "Runs until it is told to stop.")];
+        let commands = vec![Usage::new("start", "Run in the foreground until stopped.")];
         Usage { is_global: true, commands, ..usage }
     };
-    let mut usage = PROGRAM.usage(APPLET.name, "One member of the store.");
-    usage.notes.push(format!("The file is {FILE}, if there is one."));
+    let mut usage = PROGRAM.usage(APPLET.name, "Run a member of the distributed key-value store.");
+    usage.notes.push(format!("Settings are also read from {FILE}, if it exists."));
     usage.commands = vec![
-        started(PROXY.usage("grpc-proxy", "One address for a cluster, and few watches for many watchers.")),
-        started(GATEWAY.usage("gateway", "Passes connections on to the members.")),
+        started(PROXY.usage(
+            "grpc-proxy",
+            "Run a gRPC proxy that serves a cluster on one address and coalesces watches.",
+        )),
+        started(GATEWAY.usage("gateway", "Run a TCP proxy that forwards connections to the members.")),
     ];
     usage
 }
@@ -39,7 +42,7 @@ fn main(args: Vec<String>) -> ExitCode {
         Some("gateway") => return proa_etcd_server::relay::gateway(&args[1..]),
         Some("help" | "h") => {
             print!("{}", PROGRAM.help());
-            println!("The file is {FILE}, if there is one.");
+            println!("Settings are also read from {FILE}, if it exists.");
             return ExitCode::SUCCESS;
         }
         // Scripts look for this line.

@@ -11,11 +11,13 @@ use crate::{Applet, start};
 pub const APPLET: Applet = Applet { name: "fleetd", link: "/usr/bin/fleetd", main, usage };
 
 /// Where settings are, too.
-const FILE: &str = "The file is /etc/fleet/fleet.conf, or the one of -config FILE; its keys have _ for -.";
+const FILE: &str = "Settings are also read from /etc/fleet/fleet.conf, or from the file specified by --config. In \
+     that file, write _ instead of - in names.";
 
 fn usage() -> Usage {
-    let mut usage = PROGRAM.usage(APPLET.name, "One machine of the cluster.");
-    usage.flags.push(Flag::value("config", "file", "the file of settings"));
+    let mut usage =
+        PROGRAM.usage(APPLET.name, "Run the cluster agent, which schedules and runs units on this machine.");
+    usage.flags.push(Flag::value("config", "file", "configuration file (default /etc/fleet/fleet.conf)"));
     usage.notes.push(FILE.to_owned());
     usage
 }

@@ -25,7 +25,8 @@ fn usage() -> Usage {
         let (cmdline, settings) = (program.cmdline, program.settings);
         settings.iter().map(move |setting| (format!("{cmdline}.{}=", setting.name), setting.help))
     };
-    let about = "The first process of a machine: starts the system by what the kernel command line says.";
+    let about = "The first process of a machine. It selects a slot and boots the system according to the \
+         kernel parameters.";
     Usage { kernel_words: KNOWN.iter().flat_map(words).collect(), ..Usage::new(APPLET.name, about) }
 }
 

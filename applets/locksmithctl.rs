@@ -30,41 +30,43 @@ const USUAL_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
 /// Each command, its arguments, what it does.
 const COMMANDS: [(&str, &str, &str); 7] = [
-    ("status", "", "who holds the reboot lock, and what this machine waits for"),
-    ("lock", "[ID]", "take the lock for this machine or ID; it stays until it is unlocked"),
-    ("unlock", "[ID]", "give the lock of this machine or ID back"),
-    ("set-max", "N", "let N machines reboot at a time"),
-    ("reboot", "", "reboot this machine: lock, drain, hand over, go down"),
-    ("clear", "VERSION", "let machines boot a release that failed or is suspect"),
-    ("help", "", "print this text"),
+    ("status", "", "Show who holds the reboot lock, and what this machine's reboot is waiting for."),
+    ("lock", "[ID]", "Acquire the lock for this machine or for ID, until it is unlocked."),
+    ("unlock", "[ID]", "Release the lock held by this machine or by ID."),
+    ("set-max", "N", "Set how many machines may reboot at the same time."),
+    ("reboot", "", "Acquire the lock, drain this machine, transfer the store's leadership and reboot."),
+    ("clear", "VERSION", "Allow machines to boot a release that is marked as failed or suspect."),
+    ("help", "", "Print help."),
 ];
 
 const FLAGS: [Flag; 10] = [
     Flag::value(
         "endpoint",
         "url",
-        "members of the store, parted by commas (default http://127.0.0.1:2379,http://127.0.0.1:4001)",
+        "comma-separated client URLs of the store (default http://127.0.0.1:2379,http://127.0.0.1:4001)",
     ),
     Flag::value(
         "group",
         "name",
-        "the lock group (default: this machine's update.lock-group; empty: the cluster's lock)",
+        "lock group (default: this machine's update.lock-group; an empty name selects the \
+         cluster-wide lock)",
     ),
-    Flag::value("etcd-cafile", "file", "CAs that members must have a certificate of"),
-    Flag::value("etcd-certfile", "file", "our own certificate"),
-    Flag::value("etcd-keyfile", "file", "its key"),
+    Flag::value("etcd-cafile", "file", "CA bundle used to verify the store's certificates"),
+    Flag::value("etcd-certfile", "file", "client certificate file for the store"),
+    Flag::value("etcd-keyfile", "file", "private key file for --etcd-certfile"),
     Flag::value(
         "identity",
         "file",
-        "a person's file for a closed cluster (PROA_IDENTITY, ~/.config/proa/identity)",
+        "identity file for an authenticated cluster (default: $PROA_IDENTITY or \
+         ~/.config/proa/identity)",
     ),
-    Flag::switch("json", "print the status as JSON: an object"),
+    Flag::switch("json", "print the status as a JSON object"),
     Flag::switch("version", "print the version"),
     Flag::switch("debug", "accepted, without effect"),
-    Flag::switch("help", "print this text"),
+    Flag::switch("help", "Print help."),
 ];
 
-const ENVIRONMENT: &str = "Each flag is also LOCKSMITHCTL_NAME in the environment.";
+const ENVIRONMENT: &str = "Flags can also be set in the environment, as LOCKSMITHCTL_NAME.";
 
 fn usage() -> Usage {
     let command =
@@ -74,7 +76,7 @@ fn usage() -> Usage {
         is_global: true,
         commands: COMMANDS.map(command).to_vec(),
         notes: vec![ENVIRONMENT.to_owned()],
-        ..Usage::new(APPLET.name, "The cluster's reboot lock.")
+        ..Usage::new(APPLET.name, "Inspect and manage the cluster's reboot lock.")
     }
 }
 
@@ -112,11 +114,11 @@ impl Line {
                 Some("debug") => {}
                 Some("json") => line.json = true,
                 Some(name) if FLAGS.iter().any(|flag| flag.name == name) => {
-                    let value = words.next().ok_or_else(|| format!("flag {word} needs a value"))?;
+                    let value = words.next().ok_or_else(|| format!("flag {word} requires a value"))?;
                     line.values.push((name.to_owned(), value.clone()));
                 }
                 Some(_) => {
-                    let hint = usage().hint(args, word, "locksmithctl help lists what there is");
+                    let hint = usage().hint(args, word, "run 'locksmithctl --help' for usage");
                     return Err(format!("unknown flag {word}; {hint}"));
                 }
                 None => line.words.push(word.clone()),
@@ -215,16 +217,18 @@ async fn run(line: &Line, words: &[&str]) -> Result<String, String> {
         ["clear", version] => {
             let count = store()?.clear(version).await.map_err(|error| told("clearing", &error))?;
             match count {
-                0 => Err(format!("nothing is held against release {version}")),
+                0 => Err(format!("release {version} is not marked as failed or suspect")),
                 _ => Ok(format!("Cleared release {version}\n")),
             }
         }
-        ["clear"] => Err("name the release to clear; locksmithctl status lists the suspect ones".to_owned()),
+        ["clear"] => {
+            Err("specify the release to clear; locksmithctl status lists the suspect releases".to_owned())
+        }
         ["reboot"] => reboot(line, group, store()?).await,
         [] | [_, ..] => {
             let command = words.join(" ");
-            let hint = usage().hint(&[], words[0], "locksmithctl help lists commands");
-            Err(format!("cannot understand {command:?}; {hint}"))
+            let hint = usage().hint(&[], words[0], "run 'locksmithctl --help' for usage");
+            Err(format!("unknown command or wrong number of arguments: {command:?}; {hint}"))
         }
     }
 }
@@ -244,7 +248,7 @@ async fn reboot(line: &Line, group: String, store: Store) -> Result<String, Stri
     let config = Config::load(&[]).map_err(|error| error.to_string())?;
     let endpoints = line.endpoints()?;
     let config = Config { group, endpoints, ..config };
-    let tell = |text: &str| eprintln!("waits: {}", printable(text));
+    let tell = |text: &str| eprintln!("waiting: {}", printable(text));
     let done = command::reboot(config, store, tell).await;
     done.map(|()| String::new())
         .map_err(|error| format!("Error rebooting: {}", proa_base::cli::chain(&error)))

@@ -10,11 +10,12 @@ use crate::{Applet, start};
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "locksmithd", link: "/usr/bin/locksmithd", main, usage };
 
-const FILES: &str =
-    "The settings are the updater's; update.conf and the original's LOCKSMITHD_ names count, too.";
+const FILES: &str = "locksmithd shares its settings with update_engine. It also reads update.conf and the \
+     LOCKSMITHD_ variables of CoreOS locksmith.";
 
 fn usage() -> Usage {
-    let mut usage = PROGRAM.usage(APPLET.name, "Reboots this machine when the cluster can bear it.");
+    let mut usage =
+        PROGRAM.usage(APPLET.name, "Reboot this machine after an update, when it is safe for the cluster.");
     usage.notes.push(FILES.to_owned());
     usage
 }

@@ -11,7 +11,7 @@ use crate::{Applet, start};
 pub const APPLET: Applet = Applet { name: "omahad", link: "/usr/bin/omahad", main, usage };
 
 fn usage() -> Usage {
-    PROGRAM.usage(APPLET.name, "The update server: it says which machine gets which release when.")
+    PROGRAM.usage(APPLET.name, "Run the update server, which serves releases and controls their rollout.")
 }
 
 fn main(args: Vec<String>) -> ExitCode {

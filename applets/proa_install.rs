@@ -65,7 +65,7 @@ fn main(args: Vec<String>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let Some(disk) = &asked.disk else {
-        eprintln!("{}: name the disk to install on\n{}", APPLET.name, list_disks());
+        eprintln!("{}: specify the disk to install to\n{}", APPLET.name, list_disks());
         return ExitCode::FAILURE;
     };
     match run(&asked, disk) {
@@ -103,17 +103,19 @@ fn run(asked: &Install, disk: &Path) -> Result<(), Box<dyn Error>> {
     };
     // Who says what he wants gets that.
     let keys = match (asked.open, named) {
-        (true, Some(_)) => return Err("--open and proa.key= contradict each other".into()),
+        (true, Some(_)) => return Err("--open and proa.key= cannot be used together".into()),
         (true, None) => None,
         (false, Some(named)) => Some(named),
         (false, None) => Some(usual_keys(words.as_deref())?),
     };
     installation.run(words.as_deref(), keys.as_ref(), |text| println!("{text}"))?;
     match keys {
-        None => println!("the machine is open: who reaches its store is root there"),
-        Some(keys) => println!("the machine belongs to the closed cluster {}", keys.names()),
+        None => {
+            println!("authentication is disabled: anyone who can reach this machine's store has root access")
+        }
+        Some(keys) => println!("authentication is enabled: the machine belongs to cluster {}", keys.names()),
     }
-    println!("{} is ready: take this system's disk out and restart", disk.display());
+    println!("installed Proa on {}; remove the installation medium and reboot", disk.display());
     Ok(())
 }
 
@@ -136,7 +138,8 @@ fn usual_keys(words: Option<&str>) -> Result<Keys, Box<dyn Error>> {
     }
     let made = make_key()?;
     println!(
-        "made a key for your cluster: key.txt on this system's boot partition has it for the next machines"
+        "generated a cluster key and saved it for further installations in key.txt on this \
+         system's boot partition"
     );
     Ok(made)
 }
@@ -147,12 +150,13 @@ fn refusal(cluster: &str, closer: Closer, takes_open: bool) -> Option<String> {
         Closer::OurKey => None,
         Closer::Nothing if takes_open => None,
         Closer::Nothing => Some(format!(
-            "cluster {cluster} on this network is open, and a machine with a key would stay outside: add it by \
-             --open, or close the cluster first by `proa-key use` on its machines"
+            "cluster {cluster} on this network is unauthenticated, so a machine with a key \
+             cannot join it; install with --open, or first enable authentication with `proa-key \
+             set` on its machines"
         )),
         Closer::AnotherKey => Some(format!(
-            "cluster {cluster} on this network is closed by a key that this system does not have: put it into \
-             key.txt beside cmdline.txt; root finds it in /var/lib/proa/key on each machine"
+            "cluster {cluster} on this network uses a key that this system does not have; copy \
+             it from /var/lib/proa/key on any of its machines to key.txt, next to cmdline.txt"
         )),
     }
 }

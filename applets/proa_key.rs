@@ -101,7 +101,7 @@ struct List {
 /// A file for no day would open nothing.
 fn days(word: &str) -> Result<u32, String> {
     let days = word.parse().ok().filter(|days| *days > 0);
-    days.ok_or_else(|| "give a whole number of days, 1 or more".to_owned())
+    days.ok_or_else(|| "expected a whole number of days, at least 1".to_owned())
 }
 
 /// Revoke every identity that was issued for a name until now. An operator may have read the
@@ -153,7 +153,11 @@ fn main(args: Vec<String>) -> ExitCode {
             if matches!(asked.command, Command::New(_) | Command::Person(_))
                 && let Err(error) = keep_to_the_owner()
             {
-                eprintln!("{}: others may be able to read the file: {error}", APPLET.name);
+                eprintln!(
+                    "{}: cannot restrict the permissions of the output file, so other users may be \
+                     able to read it: {error}",
+                    APPLET.name
+                );
             }
             print!("{text}");
             ExitCode::SUCCESS
@@ -195,7 +199,7 @@ fn run(command: &Command) -> Result<String, Box<dyn std::error::Error>> {
             open_ports.iter().for_each(|warning| warn(warning));
             Ok(match (keys, json) {
                 (keys, true) => format!("{}\n", as_json(keys.as_ref(), &open_ports)),
-                (None, false) => "this machine is open: it has no key\n".to_owned(),
+                (None, false) => "authentication is disabled: this machine has no cluster key\n".to_owned(),
                 (Some(keys), false) => format!("{}\n", keys.names()),
             })
         }
@@ -227,7 +231,10 @@ fn issue(asked: &Person) -> Result<String, Box<dyn std::error::Error>> {
     let until_unix_s = made_unix_s + u64::from(*days) * 86_400;
     let authority = authority()?;
     let role = role.unwrap_or_else(|| {
-        warn(&format!("no --role given: {name} is an operator, with root on every machine, for {days} days"));
+        warn(&format!(
+            "--role not specified: {name} is an operator, with root access to every machine, for \
+             {days} days"
+        ));
         Role::Operator
     });
     let person = proa_key::Person { name: name.clone(), role, made_unix_s, until_unix_s, random: random()? };
@@ -245,16 +252,16 @@ fn go_by(text: &str) -> Result<String, Box<dyn std::error::Error>> {
     // One that cannot be used has closed the store to everybody, and is replaced.
     let before = read_keys(&path).ok();
     file::replace_secret(&path, keys.render().as_bytes())
-        .map_err(|error| format!("cannot write {}, so all is as it was: {error}", path.display()))?;
+        .map_err(|error| format!("cannot write {}; the key is unchanged: {error}", path.display()))?;
     // What was started without a key, or tells others how it is reached, has to start anew.
     if before.is_none_or(|before| before.takes_open != keys.takes_open) && is_machine() {
         eprintln!(
-            "proa-key: {} start anew, which may take until the store's members hear each other",
+            "proa-key: restarting {}; this may wait until the store's members have reconnected",
             DAEMONS.join(", ")
         );
         let restarted = process::Command::new("systemctl").arg("try-restart").args(DAEMONS).status();
         if !restarted.is_ok_and(|status| status.success()) {
-            eprintln!("proa-key: restart them by systemctl for the key to count");
+            eprintln!("proa-key: the restart failed; restart them with systemctl to apply the key");
         }
     }
     // Whoever gives the next machine its key then finds that this one shows the new one.
@@ -271,7 +278,7 @@ fn go_by(text: &str) -> Result<String, Box<dyn std::error::Error>> {
 fn now_unix_s() -> Result<u64, String> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     match now_s < EARLIEST_UNIX_S {
-        true => Err(format!("this computer's clock says {}; set it first", utc(now_s))),
+        true => Err(format!("this computer's clock is wrong ({}); set it and try again", utc(now_s))),
         false => Ok(now_s),
     }
 }

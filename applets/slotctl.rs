@@ -87,31 +87,31 @@ struct Good {
 
 fn nibble(text: &str) -> Result<u8, String> {
     let number = text.parse().ok().filter(|number| *number <= NIBBLE_MAX);
-    number.ok_or_else(|| format!("give a number from 0 to {NIBBLE_MAX}"))
+    number.ok_or_else(|| format!("expected a number from 0 to {NIBBLE_MAX}"))
 }
 
 fn yes_or_no(text: &str) -> Result<bool, String> {
     match text {
         "yes" | "true" | "1" => Ok(true),
         "no" | "false" | "0" => Ok(false),
-        _ => Err("give yes or no".to_owned()),
+        _ => Err("expected yes or no".to_owned()),
     }
 }
 
 /// Why nothing was shown or changed.
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("no disk of this machine has slots; name one with --disk")]
+    #[error("no disk with slots found; specify one with --disk")]
     NoDisk,
     #[error("{} has no slots (partitions of type {})", .0.display(), layout::SLOT_TYPE)]
     NoSlots(PathBuf),
-    #[error("{word:?} is no slot of {}; there are {have}", disk.display())]
+    #[error("no slot {word:?} on {}; available slots: {have}", disk.display())]
     NoSuchSlot { word: String, disk: PathBuf, have: String },
-    #[error("nothing to set; give --priority, --tries or --successful")]
+    #[error("nothing to set; specify --priority, --tries or --successful")]
     Nothing,
-    #[error("no slot would boot then; --force sets it all the same")]
+    #[error("this change would leave no bootable slot; use --force to apply it anyway")]
     NoneBoots,
-    #[error("no slot of {} runs; name the one that is good", .0.display())]
+    #[error("the running system is not on {}; specify the slot to mark as good", .0.display())]
     NoneRuns(PathBuf),
     #[error(transparent)]
     Disk(#[from] DiskError),

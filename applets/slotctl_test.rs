@@ -68,14 +68,14 @@ fn bad_input_gets_one_clear_line_and_changes_nothing() {
     let disk = image.path().display().to_string();
     #[rustfmt::skip]
     let cases = [
-        ("set A",                  "nothing to set; give --priority, --tries or --successful"),
-        ("set C --tries 1",        &format!("\"C\" is no slot of {disk}; there are slot A (partition 3), slot B (partition 4)")),
-        ("set A --priority 0",     "no slot would boot then; --force sets it all the same"),
-        ("set A --successful no",  "no slot would boot then; --force sets it all the same"),
-        ("set A --priority 16",    "give a number from 0 to 15"),
-        ("set A --tries -1",       "give a number from 0 to 15"),
-        ("set A --successful ja",  "give yes or no"),
-        ("good",                   &format!("no slot of {disk} runs; name the one that is good")),
+        ("set A",                  "nothing to set; specify --priority, --tries or --successful"),
+        ("set C --tries 1",        &format!("no slot \"C\" on {disk}; available slots: slot A (partition 3), slot B (partition 4)")),
+        ("set A --priority 0",     "this change would leave no bootable slot; use --force to apply it anyway"),
+        ("set A --successful no",  "this change would leave no bootable slot; use --force to apply it anyway"),
+        ("set A --priority 16",    "expected a number from 0 to 15"),
+        ("set A --tries -1",       "expected a number from 0 to 15"),
+        ("set A --successful ja",  "expected yes or no"),
+        ("mark-good",              &format!("the running system is not on {disk}; specify the slot to mark as good")),
         ("set",                    "slot"),
         ("boot A",                 "boot"),
     ];

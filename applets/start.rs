@@ -13,7 +13,7 @@ pub fn early(applet: &Applet, args: &[String], exit: &EarlyExit) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let (name, text) = (applet.name, on_one_line(&exit.output));
-    let help = format!("{name} --help says what it takes");
+    let help = format!("run '{name} --help' for usage");
     let hint = match text.strip_prefix(UNKNOWN) {
         Some(word) => (applet.usage)().hint(args, word, &help),
         None => help,

@@ -11,13 +11,13 @@ use crate::{Applet, memory, start};
 pub const APPLET: Applet = Applet { name: "update_engine", link: "/usr/sbin/update_engine", main, usage };
 
 fn usage() -> Usage {
-    let mut usage = PROGRAM.usage(APPLET.name, "Keeps this machine's system up to date.");
+    let mut usage = PROGRAM.usage(APPLET.name, "Download and install OS updates on this machine.");
     usage.notes.push(files());
     usage
 }
 
 fn files() -> String {
-    format!("Files, the first that has a key counts: {}.", CONF_FILES.join(", "))
+    format!("Settings are also read from these files, in order of precedence: {}.", CONF_FILES.join(", "))
 }
 
 fn main(args: Vec<String>) -> ExitCode {

@@ -20,33 +20,34 @@ pub const APPLET: Applet =
     Applet { name: "update_engine_client", link: "/usr/bin/update_engine_client", main, usage };
 
 const FLAGS: [Flag; 9] = [
-    Flag::switch("check_for_update", "ask the server now"),
-    Flag::switch("update", "ask the server now and show how the update goes on"),
+    Flag::switch("check_for_update", "check for an update now"),
+    Flag::switch("update", "check for an update now, install it and show the progress"),
     Flag::value(
         "update_to",
         "version",
-        "the same for this version alone, which may be older than what runs; the next question is as always",
+        "install this version, even if it is older than the running one; later checks follow the \
+         channel again",
     ),
-    Flag::switch("status", "print where the updater is"),
-    Flag::switch("watch_for_updates", "print every change, until it is interrupted"),
+    Flag::switch("status", "print the updater's status"),
+    Flag::switch("watch_for_updates", "print each status change until interrupted"),
     Flag::switch(
         "reset_status",
-        "forget an update or a rollback that waits for the reboot, and what failed on this machine",
+        "cancel a pending update or rollback, and clear this machine's record of failed releases",
     ),
-    Flag::switch("rollback", "boot the other system next, if it was found good once"),
+    Flag::switch("rollback", "boot the other slot next, if it has booted successfully before"),
     Flag::switch(
         "last_failure",
-        "print why a release failed here, and the last words of its kernel; as JSON where the output is no \
-         terminal",
+        "print why a release failed on this machine, with the end of its kernel log; prints JSON \
+         if the output is not a terminal",
     ),
-    Flag::switch("help", "print this"),
+    Flag::switch("help", "print help"),
 ];
 
 fn usage() -> Usage {
     Usage {
         flags: FLAGS.to_vec(),
-        notes: vec!["It takes one flag, with one dash or two.".to_owned()],
-        ..Usage::new(APPLET.name, "Asks this machine's updater, and tells it what to do.")
+        notes: vec!["Specify exactly one flag. Flags may start with one dash or two.".to_owned()],
+        ..Usage::new(APPLET.name, "Query and control this machine's updater.")
     }
 }
 
@@ -67,7 +68,10 @@ fn main(args: Vec<String>) -> ExitCode {
         [flag] => flag.clone(),
         [flag, version] if flag.trim_start_matches('-') == "update_to" => format!("{flag}={version}"),
         _ => {
-            eprintln!("update_engine_client: give one flag; -help lists what there is");
+            eprintln!(
+                "update_engine_client: specify exactly one flag; run 'update_engine_client --help' \
+                 for usage"
+            );
             return ExitCode::FAILURE;
         }
     };
@@ -79,7 +83,7 @@ fn main(args: Vec<String>) -> ExitCode {
     }
     let version = name.strip_prefix("update_to=");
     if version.is_none() && !FLAGS.iter().any(|flag| flag.name == name && flag.takes.is_none()) {
-        let hint = usage().hint(&[], &flag, "-help lists what there is");
+        let hint = usage().hint(&[], &flag, "run 'update_engine_client --help' for usage");
         eprintln!("update_engine_client: unknown flag {}; {hint}", printable(&flag));
         return ExitCode::FAILURE;
     }
@@ -102,7 +106,7 @@ async fn run(name: &str, version: Option<&str>) -> Result<ExitCode, Box<dyn std:
         "reset_status" => updater.tell("ResetStatus").await?,
         "rollback" => {
             updater.tell("Rollback").await?;
-            println!("the other system boots next");
+            println!("the other slot will be used at the next boot");
         }
         "status" => {
             print(&updater.status().await?);
@@ -169,10 +173,10 @@ fn end_bar() {
 fn tell(failure: &serde_json::Value) -> String {
     let text = |name: &str| printable(failure[name].as_str().unwrap_or_default());
     let when = utc(failure["unix_s"].as_u64().unwrap_or_default());
-    let mut told = format!("version {} failed, {when} UTC: {}", text("version"), text("reason"));
+    let mut told = format!("version {} failed at {when} UTC: {}", text("version"), text("reason"));
     let log = printable_lines(failure["kernel_log"].as_str().unwrap_or_default().trim_end());
     if !log.is_empty() {
-        told = format!("{told}\n\nThe last words of its kernel:\n{log}");
+        told = format!("{told}\n\nEnd of its kernel log:\n{log}");
     }
     told
 }

@@ -58,12 +58,12 @@ impl Accel {
     /// What this computer's user can do, or not, about machines that are emulated.
     pub fn why_emulated() -> &'static str {
         match fs::File::options().read(true).write(true).open(KVM) {
-            _ if env::var_os("PROA_ACCEL").is_some_and(|wish| !wish.is_empty()) => "as PROA_ACCEL says",
+            _ if env::var_os("PROA_ACCEL").is_some_and(|wish| !wish.is_empty()) => "as set by PROA_ACCEL",
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                "you may not use /dev/kvm; `sudo usermod -aG kvm $USER` and a new login change that"
+                "no permission for /dev/kvm; run `sudo usermod -aG kvm $USER` and log in again"
             }
-            Err(_) => "there is no /dev/kvm here",
-            Ok(_) => "/dev/kvm does not work here",
+            Err(_) => "/dev/kvm does not exist",
+            Ok(_) => "/dev/kvm does not work on this host",
         }
     }
 

@@ -24,7 +24,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// # Errors
 /// [`Error::NoRoom`], or [`Error::Io`] when there is no such folder.
 pub fn check_room(dir: &Path, disks: u64) -> Result<(), Error> {
-    let what = || doing(format!("looking for room in {}", dir.display()));
+    let what = || doing(format!("checking the free space in {}", dir.display()));
     let path = CString::new(dir.as_os_str().as_bytes()).map_err(|error| what()(error.into()))?;
     // SAFETY: the path ends with a zero, and the answer is a plain record of numbers.
     let (answer, room) = unsafe {

@@ -6,7 +6,7 @@ use std::{io, path::PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file of the image is not there.
-    #[error("no image in {}: {missing} is missing; `make image` makes it", dir.display())]
+    #[error("no image in {}: {missing} is missing; run `make image` to build it", dir.display())]
     NoImage {
         /// Where it was looked for.
         dir: PathBuf,
@@ -14,12 +14,12 @@ pub enum Error {
         missing: &'static str,
     },
     /// QEMU itself is not installed.
-    #[error("cannot start {}; `apt install qemu-system-x86` brings it", crate::spawn::QEMU)]
+    #[error("cannot start {}; install it with `apt install qemu-system-x86`", crate::spawn::QEMU)]
     NoQemu(#[source] io::Error),
     /// The folder for the disks is too full.
     #[error(
-        "no room for the machines' disks: {} has {free_mib} MiB free and {needed_mib} are needed; \
-         TMPDIR=FOLDER names another folder",
+        "not enough space for the machines' disks: {} has {free_mib} MiB free, {needed_mib} MiB \
+         required; set TMPDIR to use another directory",
         dir.display()
     )]
     NoRoom {
@@ -39,7 +39,7 @@ pub enum Error {
         words: String,
     },
     /// `PROA_ACCEL` holds something else than `kvm` or `tcg`.
-    #[error("PROA_ACCEL: bad value {0:?}: give kvm or tcg")]
+    #[error("PROA_ACCEL: bad value {0:?}: expected kvm or tcg")]
     BadAccel(String),
     /// No key for the cluster was made; the words of `proa-key`.
     #[error("{0}")]

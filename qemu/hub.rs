@@ -51,7 +51,7 @@ impl Hub {
     /// # Errors
     /// [`Error::Io`] when no socket can be made.
     pub fn plug(&self, port: usize) -> Result<OwnedFd, Error> {
-        let (ours, theirs) = pair().map_err(doing("making a socket for the machines' network"))?;
+        let (ours, theirs) = pair().map_err(doing("creating a socket for the virtual network"))?;
         let ours = Arc::new(ours);
         {
             let mut state = self.shared.state.write().unwrap_or_else(PoisonError::into_inner);
@@ -64,7 +64,7 @@ impl Hub {
         thread::Builder::new()
             .name(format!("hub-port-{port}"))
             .spawn(move || forward(&shared, port, &ours))
-            .map_err(doing("starting a thread for the machines' network"))?;
+            .map_err(doing("starting a thread for the virtual network"))?;
         Ok(theirs.into())
     }
 

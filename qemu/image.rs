@@ -69,10 +69,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("vmlinuz"), "").unwrap();
         let line = Image::open(dir.path()).unwrap_err().to_string();
-        assert!(line.ends_with("initrd is missing; `make image` makes it"), "{line}");
+        assert!(line.ends_with("initrd is missing; run `make image` to build it"), "{line}");
         fs::write(dir.path().join("initrd"), "").unwrap();
         let line = Image::open(dir.path()).unwrap_err().to_string();
-        assert!(line.ends_with("proa.img is missing; `make image` makes it"), "{line}");
+        assert!(line.ends_with("proa.img is missing; run `make image` to build it"), "{line}");
         fs::write(dir.path().join("proa.img"), "").unwrap();
         assert!(Image::open(dir.path()).is_ok());
     }

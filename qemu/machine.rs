@@ -304,5 +304,5 @@ impl Drop for Machine {
 
 fn last_line(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap_or_default();
-    text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("QEMU said nothing").to_owned()
+    text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("QEMU printed no error").to_owned()
 }

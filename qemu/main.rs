@@ -89,14 +89,14 @@ fn arguments() -> Result<Arguments, ExitCode> {
             return ExitCode::SUCCESS;
         }
         let wrong = exit.output.split_whitespace().collect::<Vec<_>>().join(" ");
-        eprintln!("{name}: {wrong}; --help says what there is");
+        eprintln!("{name}: {wrong}; run with --help for usage");
         ExitCode::FAILURE
     })
 }
 
 fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error>> {
     if !(1..=9).contains(&arguments.machines) {
-        return Err(format!("--machines {}: give 1 to 9", arguments.machines).into());
+        return Err(format!("--machines {}: expected 1 to 9", arguments.machines).into());
     }
     if !arguments.unit.is_file() {
         return Err(format!("no unit file at {}", arguments.unit.display()).into());
@@ -106,7 +106,7 @@ fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error
         None => env::current_exe()?.with_file_name("proa"),
     };
     if !proa.is_file() {
-        return Err(format!("no program at {}: `make build` makes it", proa.display()).into());
+        return Err(format!("no binary at {}: run `make build` to build it", proa.display()).into());
     }
     session::run(&Wanted {
         image: Image::open(&arguments.image)?,
@@ -136,7 +136,7 @@ fn one(arguments: &OneArguments) -> Result<ExitCode, Box<dyn error::Error>> {
     };
     let mut machine = Machine::new(plan, Arc::new(Hub::default()))?;
     println!("{}: etcd {}, fleet {}", machine.name(), machine.etcd_endpoint(), machine.fleet_endpoint());
-    println!("Ctrl-A X ends the machine.");
+    println!("Press Ctrl-A X to stop the machine.");
     machine.power_on()?;
     machine.wait();
     Ok(ExitCode::SUCCESS)

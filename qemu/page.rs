@@ -46,7 +46,7 @@ fn pass(mut client: TcpStream, ports: &[u16]) -> io::Result<()> {
         client.shutdown(Shutdown::Both)?;
         return passed.map(drop);
     }
-    let text = "No machine serves port 8080 now. A browser tries again every 2 seconds.\n";
+    let text = "No machine is serving port 8080 at the moment. This page reloads every 2 seconds.\n";
     // So the page comes by itself once its container serves, here or on another machine.
     let again = "Refresh: 2\r\nRetry-After: 2";
     let head = format!(

@@ -66,7 +66,7 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
     match accel {
         Accel::Kvm => println!("QEMU with KVM"),
         Accel::Tcg => println!(
-            "QEMU without KVM ({}): the machines are emulated, which takes its time",
+            "QEMU without KVM ({}): the machines are emulated, which is slower",
             Accel::why_emulated()
         ),
     }
@@ -89,7 +89,7 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
 
 fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stopped> {
     let start = Instant::now();
-    println!("booting {} machines from one image, with one command line", wanted.machines);
+    println!("booting {} machines from one image", wanted.machines);
     cluster.power_on()?;
     for machine in &cluster.machines {
         let (etcd, fleet) = (machine.etcd_endpoint(), machine.fleet_endpoint());
@@ -124,7 +124,7 @@ fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stoppe
         if wanted.once {
             return Err(late.into());
         }
-        println!("\n{late}; the cluster stays up to look at it");
+        println!("\n{late}; the cluster keeps running so that you can inspect it");
     }
     if !wanted.once {
         stay(wanted, cluster, &fleet, &name, dir)?;
@@ -149,9 +149,9 @@ fn wait_for_machines(fleet: &Fleet, cluster: &mut Cluster, start: Instant) -> Re
             return Ok(());
         }
         if start.elapsed() > LISTED_WITHIN {
-            let why = listed.err().unwrap_or_else(|| format!("{count} are listed"));
+            let why = listed.err().unwrap_or_else(|| format!("only {count} are listed"));
             return Err(format!(
-                "the machines did not find each other in {} s: {why}",
+                "the machines did not form a cluster within {} s: {why}",
                 LISTED_WITHIN.as_secs()
             )
             .into());
@@ -177,7 +177,7 @@ fn look_again(cluster: &mut Cluster) -> Result<(), Stopped> {
     if let Some(machine) =
         cluster.machines.iter_mut().find_map(|machine| (!machine.is_on()).then(|| machine.name()))
     {
-        return Err(format!("{machine} has ended by itself").into());
+        return Err(format!("{machine} exited unexpectedly").into());
     }
     if signals::pause(LOOK) { Ok(()) } else { Err(Stopped::Interrupted) }
 }
@@ -188,8 +188,8 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, unit: &str, dir: &Pat
     let etcd: Vec<_> = cluster.machines.iter().map(|machine| machine.etcd_endpoint()).collect();
     let proa = place::as_typed(&wanted.proa);
     let ports = cluster.machines.iter().map(|machine| machine.unit_port()).collect();
-    println!("\nWhat {unit} serves on port 8080 is at http://127.0.0.1:{}/", page::open(ports)?);
-    println!("wherever it runs. To see it move, pull its machine's plug:");
+    println!("\nPort 8080 of {unit} is available at http://127.0.0.1:{}/", page::open(ports)?);
+    println!("on whichever machine runs it. To see it fail over, kill that machine:");
     // Without an answer the cluster stays up all the same, to be looked at.
     let listed = fleet.machines().unwrap_or_default();
     for machine in &cluster.machines {
@@ -197,19 +197,22 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, unit: &str, dir: &Pat
         let address = fleet::address(&listed, &console).unwrap_or("address unknown");
         println!("  kill -9 {}  # {}, {address}", machine.pid().unwrap_or_default(), machine.name());
     }
-    println!("\nThe cluster runs. From another terminal, in this folder:");
+    println!("\nThe cluster is running. To use it from another terminal, run in this directory:");
     let identity = dir.join("you.key").display().to_string();
     println!("  export PROA_IDENTITY={identity}");
     println!("  {} fleetctl --endpoint={endpoint} list-units", proa.display());
     println!("  {} fleetctl --endpoint={endpoint} journal -f {unit}", proa.display());
     println!("  {} etcdctl --endpoints={} member list", proa.display(), etcd.join(","));
     if !prompt::has_terminal() {
-        println!("Ctrl-C ends it all.");
+        println!("Press Ctrl-C to stop the cluster.");
         let _ = std::io::stdout().flush();
         while signals::pause(Duration::from_secs(1)) {}
         return Ok(());
     }
-    println!("Or here, in your own shell, with all commands and their completion. `exit` ends it all.\n");
+    println!(
+        "This shell is also set up with all commands and their completion. Type `exit` to stop the \
+         cluster.\n"
+    );
     let proa = fs::canonicalize(&wanted.proa)?;
     let environment = [
         ("PROA_IDENTITY", identity),

@@ -24,13 +24,13 @@ impl FromStr for Extent {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (start, length) = text.split_once('+').ok_or("give START+LENGTH in MiB, as 1+64")?;
+        let (start, length) = text.split_once('+').ok_or("expected START+LENGTH in MiB, such as 1+64")?;
         let number = |text: &str| {
             let parsed = text.parse::<u32>().map(u64::from);
             parsed.map_err(|error: ParseIntError| format!("{text:?}: {error}"))
         };
         match (number(start)?, number(length)?) {
-            (_, 0) => Err("a partition has at least 1 MiB".to_owned()),
+            (_, 0) => Err("a partition must be at least 1 MiB".to_owned()),
             (start_mib, length_mib) => Ok(Self { start_mib, length_mib }),
         }
     }
@@ -60,7 +60,7 @@ pub fn write(path: &Path, parts: &Parts) -> Result<(), Error> {
     let bytes = disk.metadata().map_err(file("reading", path))?.len();
     let geometry = Geometry { sector_bytes: SECTOR_BYTES, sectors: bytes / u64::from(SECTOR_BYTES) };
     let steps = gpt::create(geometry, layout::image_guid(0), &partitions(parts));
-    let steps = steps.map_err(|fault| Error::Argument(format!("no place for the partitions: {fault}")))?;
+    let steps = steps.map_err(|fault| Error::Argument(format!("the partitions do not fit: {fault}")))?;
     for step in steps {
         if let Step::Write { offset, bytes } = step {
             disk.write_all_at(&bytes, offset).map_err(file("writing", path))?;

@@ -25,10 +25,10 @@ pub enum Error {
         wrong: String,
     },
     /// Something would be lost that cannot be made again.
-    #[error("{} is there already; keys are never overwritten: choose another folder or move it away", .0.display())]
+    #[error("{} already exists, and keys are never overwritten; choose another directory or move it away", .0.display())]
     KeyExists(PathBuf),
     /// `openssl` is not there or did not do it.
-    #[error("openssl {command}: {words}; `make setup` installs openssl")]
+    #[error("openssl {command}: {words}; if openssl is missing, run `make setup`")]
     OpenSsl {
         /// Its subcommand.
         command: &'static str,
@@ -47,7 +47,10 @@ pub enum Error {
         words: String,
     },
     /// What was made is wrong. Nothing was written.
-    #[error("the payload does not make the new image: {0}; nothing was written, please report it")]
+    #[error(
+        "internal error: the payload does not reproduce the new image: {0}; nothing was written, \
+         please report this bug"
+    )]
     Unsound(String),
     /// The compressor failed, which it does only without memory.
     #[error("compressing")]

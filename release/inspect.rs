@@ -25,7 +25,7 @@ pub fn inspect(path: &Path) -> Result<String, Error> {
         [b'h', b's', b'q', b's', ..] => slot(path, &bytes),
         bytes if bytes.starts_with(MAGIC) => payload(path, bytes),
         [b'{', ..] => signed(path, &bytes),
-        _ => Err(content(path, "no slot, no payload and no signed JSON")),
+        _ => Err(content(path, "not a slot image, a payload or signed JSON")),
     }
 }
 
@@ -44,11 +44,11 @@ fn slot(path: &Path, bytes: &[u8]) -> Result<String, Error> {
 }
 
 fn payload(path: &Path, bytes: &[u8]) -> Result<String, Error> {
-    let head = head_bytes(bytes).ok_or_else(|| content(path, "a payload that ends in its head"))?;
+    let head = head_bytes(bytes).ok_or_else(|| content(path, "the payload is truncated in its header"))?;
     let manifest = wire::DeltaArchiveManifest::decode(&bytes[HEADER_BYTES..head]);
     let manifest = manifest.map_err(|error| content(path, format!("bad manifest: {error}")))?;
     let sort = if manifest.old_partition_info.is_some() { "difference" } else { "whole" };
-    let mut text = format!("payload of {} bytes, {sort}\n  head       {head} bytes\n", bytes.len());
+    let mut text = format!("payload of {} bytes, {sort}\n  header     {head} bytes\n", bytes.len());
     for (name, info) in [("from", &manifest.old_partition_info), ("to", &manifest.new_partition_info)] {
         if let Some(info) = info {
             let _ = writeln!(text, "  {name:10} {} bytes, SHA-256 {}", info.size, hex(&info.hash));
@@ -100,15 +100,14 @@ fn release(release: &Release) -> String {
         date(release.expires_unix_s),
     );
     for payload in &release.payloads {
-        let from =
-            payload.from.as_ref().map_or("all of it".to_owned(), |from| format!("from {}", from.version));
+        let from = payload.from.as_ref().map_or("full".to_owned(), |from| format!("from {}", from.version));
         let _ = writeln!(text, "  payload    {} bytes, {from}: {}", payload.size_bytes, payload.name);
     }
     text
 }
 
 fn key_set(set: &KeySet) -> String {
-    let mut text = format!("key set {}, of which {} must sign\n", set.epoch, set.threshold);
+    let mut text = format!("key set {}, signature threshold {}\n", set.epoch, set.threshold);
     for key in &set.keys {
         let _ = writeln!(text, "  key        {}", name(key.id()));
     }

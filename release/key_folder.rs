@@ -44,7 +44,7 @@ pub const PAYLOAD_PUBLIC_KEY: &str = "update-payload-key.pub.pem";
 /// # Errors
 /// When a key is there already, and when a file or `openssl` fails.
 pub fn generate(dir: &Path) -> Result<(), Error> {
-    fs::create_dir_all(dir).map_err(file("making the folder", dir))?;
+    fs::create_dir_all(dir).map_err(file("creating the directory", dir))?;
     let names = [RELEASE_KEY, KEY_SET, PAYLOAD_KEY, PAYLOAD_PUBLIC_KEY];
     if let Some(there) = names.iter().map(|name| dir.join(name)).find(|path| path.exists()) {
         return Err(Error::KeyExists(there));
@@ -111,6 +111,6 @@ fn openssl(
         return Ok(());
     }
     let said = String::from_utf8_lossy(&run.stderr);
-    let words = said.lines().last().unwrap_or("it failed and said nothing").to_owned();
+    let words = said.lines().last().unwrap_or("it failed without an error message").to_owned();
     Err(Error::OpenSsl { command, words })
 }

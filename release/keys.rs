@@ -24,7 +24,8 @@ const PAYLOAD_SIGNATURE_BYTES: usize = 256;
 /// # Errors
 /// When something is there already, or cannot be written.
 pub fn generate_release_key(path: &Path) -> Result<Ed25519KeyPair, Error> {
-    let bad = |words: &dyn ToString| Error::Key { what: "making an Ed25519 key", words: words.to_string() };
+    let bad =
+        |words: &dyn ToString| Error::Key { what: "generating an Ed25519 key", words: words.to_string() };
     let key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(|error| bad(&error))?;
     if path.exists() {
         return Err(Error::KeyExists(path.to_owned()));
@@ -43,7 +44,10 @@ pub fn generate_release_key(path: &Path) -> Result<Ed25519KeyPair, Error> {
 pub fn release_key(path: &Path) -> Result<Ed25519KeyPair, Error> {
     let bytes = fs::read(path).map_err(file("reading", path))?;
     Ed25519KeyPair::from_pkcs8(&bytes).map_err(|error| {
-        content(path, format!("no Ed25519 key: {error}; `proa-release keygen` makes {RELEASE_KEY}"))
+        content(
+            path,
+            format!("not an Ed25519 key: {error}; run `proa-release keygen` to create {RELEASE_KEY}"),
+        )
     })
 }
 
@@ -62,14 +66,15 @@ impl PayloadKey {
     /// When there is none at `path`.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = fs::read_to_string(path).map_err(file("reading", path))?;
-        let wrong = "no RSA key of 2048 bits in PEM; `proa-release keygen` makes payload-key.pem";
+        let wrong =
+            "not a 2048-bit RSA key in PEM format; run `proa-release keygen` to create payload-key.pem";
         let body: String = text.lines().filter(|line| !line.starts_with("-----")).collect();
         let der = STANDARD.decode(body).map_err(|_| content(path, wrong))?;
         let key =
             RsaKeyPair::from_pkcs8(&der).map_err(|error| content(path, format!("{wrong} ({error})")))?;
         match key.public().modulus_len() {
             PAYLOAD_SIGNATURE_BYTES => Ok(Self(key)),
-            bytes => Err(content(path, format!("an RSA key of {} bits: give one of 2048", bytes * 8))),
+            bytes => Err(content(path, format!("the RSA key has {} bits, expected 2048", bytes * 8))),
         }
     }
 

@@ -219,7 +219,10 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Payload(arguments) => payload(&arguments)?,
         Command::Renew(arguments) => {
             let keys = key_folder::renew(&arguments.path)?;
-            println!("key set {}: the next release brings it to machines, new images have it", keys.epoch);
+            println!(
+                "created key set {}; new images include it, and machines receive it with the next release",
+                keys.epoch
+            );
         }
         Command::Rotate(arguments) => rotate(&arguments)?,
         Command::Seal(arguments) => println!("{}", seal::seal(&arguments.slot, &arguments.version)?),
@@ -229,7 +232,11 @@ fn run(command: Command) -> Result<(), Error> {
 
 fn payload(arguments: &Payload) -> Result<(), Error> {
     if !payload::LEVELS.contains(&arguments.level) {
-        return Err(Error::Argument(format!("--level {}: give 1 to {}", arguments.level, payload::LEVEL)));
+        return Err(Error::Argument(format!(
+            "--level {}: expected 1 to {}",
+            arguments.level,
+            payload::LEVEL
+        )));
     }
     let key = keys::PayloadKey::read(&arguments.rsa_key)?;
     let new = seal::Slot::read(&arguments.new)?;
@@ -239,7 +246,8 @@ fn payload(arguments: &Payload) -> Result<(), Error> {
 
 fn metadata(arguments: Metadata) -> Result<(), Error> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let now_unix_s = now.map_err(|_| Error::Argument("the clock is before 1970".to_owned()))?.as_secs();
+    let now_unix_s =
+        now.map_err(|_| Error::Argument("the system clock is set before 1970".to_owned()))?.as_secs();
     let wanted = metadata::Wanted {
         app: arguments.app,
         version: arguments.version,
@@ -251,7 +259,8 @@ fn metadata(arguments: Metadata) -> Result<(), Error> {
     };
     let beside = || arguments.key.first().map(|key| key.with_file_name(key_folder::KEY_SET));
     let trusted = arguments.trusted.clone().or_else(beside);
-    let trusted = trusted.ok_or_else(|| Error::Argument("no --key to sign with".to_owned()))?;
+    let trusted =
+        trusted.ok_or_else(|| Error::Argument("--key is required to sign the release".to_owned()))?;
     let trusted = metadata::read_key_set(&trusted)?;
     let chain: Result<_, _> = arguments.keys.iter().map(|path| metadata::read_envelope(path)).collect();
     let release = metadata::release(wanted)?;

@@ -80,7 +80,7 @@ pub fn release(wanted: Wanted) -> Result<Release, Error> {
         wanted.payloads.iter().map(|path| payload(path, &mut origins, &root_hash)).collect();
     let payloads = payloads?;
     if let Some(path) = origins.next() {
-        return Err(content(path, "more of --from than payloads that are differences"));
+        return Err(content(path, "more --from flags than delta payloads"));
     }
     Ok(Release {
         app: wanted.app,
@@ -99,17 +99,17 @@ fn payload<'a>(
     root_hash: &Sha256,
 ) -> Result<Payload, Error> {
     let bytes = fs::read(path).map_err(file("reading", path))?;
-    let head = head_bytes(&bytes).ok_or_else(|| content(path, "no payload"))?;
+    let head = head_bytes(&bytes).ok_or_else(|| content(path, "at least one --payload is required"))?;
     let manifest = wire::DeltaArchiveManifest::decode(&bytes[proa_update_model::payload::HEADER_BYTES..head])
         .map_err(|error| content(path, format!("bad manifest: {error}")))?;
     if manifest.verity.as_ref().is_none_or(|verity| verity.root_hash != root_hash.0) {
-        return Err(content(path, "makes another system than that of the slot"));
+        return Err(content(path, "does not produce the system in the slot image"));
     }
     let from = match manifest.old_partition_info {
         None => None,
         Some(_) => {
             let missing =
-                || content(path, "a difference; give --from, the release.json of what it starts from");
+                || content(path, "is a delta payload; pass the release.json of its base release with --from");
             Some(origin(origins.next().ok_or_else(missing)?)?)
         }
     };
@@ -145,7 +145,7 @@ pub fn sign(
     let mut envelope = signed(bytes, keys)?;
     envelope.keys = chain;
     let checked = trusted.advance(&envelope.keys).and_then(|set| set.check(&envelope));
-    checked.map_err(|refusal| Error::Argument(format!("machines would refuse the release: {refusal}")))?;
+    checked.map_err(|refusal| Error::Argument(format!("machines would reject the release: {refusal}")))?;
     envelope.render().map_err(|refusal| Error::Argument(refusal.to_string()))
 }
 
@@ -168,7 +168,7 @@ pub fn rotate(
         add_signature(&mut envelope, key)?;
     }
     let checked = trusted.advance(std::slice::from_ref(&envelope));
-    checked.map_err(|refusal| Error::Argument(format!("machines would refuse the key set: {refusal}")))?;
+    checked.map_err(|refusal| Error::Argument(format!("machines would reject the key set: {refusal}")))?;
     let json = envelope.render().map_err(|refusal| Error::Argument(refusal.to_string()))?;
     Ok((next, json))
 }
@@ -189,7 +189,7 @@ fn add_signature(envelope: &mut Envelope, key: &Ed25519KeyPair) -> Result<(), Er
 
 fn release_key(key: &Ed25519KeyPair) -> Result<ReleaseKey, Error> {
     let bytes = public(key).try_into();
-    bytes.map(ReleaseKey).map_err(|_| Error::Argument("a public key is not of 32 bytes".to_owned()))
+    bytes.map(ReleaseKey).map_err(|_| Error::Argument("a public key is not 32 bytes long".to_owned()))
 }
 
 #[cfg(test)]

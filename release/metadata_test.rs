@@ -98,9 +98,9 @@ fn files_that_do_not_belong_together_are_refused() {
     #[rustfmt::skip]
     let cases = [
         ("1.0.0", at("1.1.0-full"),       vec![],            "not sealed as version 1.0.0"),
-        ("1.1.0", at("1.0.0-full"),       vec![],            "makes another system than that of the slot"),
-        ("1.1.0", at("1.1.0-from-1.0.0"), vec![],            "give --from"),
-        ("1.1.0", at("1.1.0-full"),       vec![at("1.0.0")], "more of --from"),
+        ("1.1.0", at("1.0.0-full"),       vec![],            "does not produce the system in the slot image"),
+        ("1.1.0", at("1.1.0-from-1.0.0"), vec![],            "with --from"),
+        ("1.1.0", at("1.1.0-full"),       vec![at("1.0.0")], "more --from"),
         ("1.1.0", at("1.1.0-from-1.0.0"), vec![at(KEY_SET)], "bad envelope"),
         ("1.1.0", slot.clone(),           vec![],            "no payload"),
     ];

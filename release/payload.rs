@@ -77,7 +77,7 @@ pub fn make(new: &Slot, old: Option<&Slot>, key: &PayloadKey, level: i32) -> Res
 /// Takes the steps that a machine will take and looks at what comes out: a payload
 /// that nobody can use must not be found out by those who downloaded it.
 fn check(payload: &[u8], new: &Slot, old: Option<&Slot>) -> Result<(), String> {
-    let head = head_bytes(payload).ok_or("it has no head")?;
+    let head = head_bytes(payload).ok_or("the header is missing")?;
     let (head, mut data) = payload.split_at(head);
     let expected = Expected {
         size_bytes: payload.len() as u64,
@@ -100,7 +100,7 @@ fn check(payload: &[u8], new: &Slot, old: Option<&Slot>) -> Result<(), String> {
         let made =
             render(operation, now, &mut source).map_err(|failure| format!("step {index}: {failure}"))?;
         if made != new.data[operation.target_offset as usize..][..operation.target_bytes] {
-            return Err(format!("step {index} makes other bytes"));
+            return Err(format!("step {index} produces different data"));
         }
     }
     Ok(())

@@ -124,7 +124,7 @@ fn a_payload_that_makes_another_image_is_found_out() {
     let delta = make(&new, Some(&old), &key, LEVEL).expect("made");
     other.data[90_000] ^= 1;
     let found = check(&delta, &new, Some(&other)).expect_err("another source");
-    assert!(found.ends_with("makes other bytes"), "{found}");
+    assert!(found.ends_with("produces different data"), "{found}");
     assert!(check(&delta, &new, None).is_err(), "no source");
     assert!(check(&delta, &old, Some(&old)).is_err(), "another target");
 }

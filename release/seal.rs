@@ -25,13 +25,13 @@ impl Slot {
         let mut bytes = fs::read(path).map_err(file("reading", path))?;
         let data_blocks = verity::data_blocks_of_squashfs(&bytes).map_err(|fault| content(path, fault))?;
         let data_bytes = data_blocks as usize * BLOCK_BYTES;
-        let not_sealed = || content(path, "not sealed; `proa-release seal` does that");
+        let not_sealed = || content(path, "not sealed; run `proa-release seal` first");
         let block = bytes.get(data_bytes..data_bytes + BLOCK_BYTES).ok_or_else(not_sealed)?;
         let superblock = Superblock::parse(block).map_err(|fault| content(path, fault))?;
         let sealed =
             sealed(bytes[..data_bytes].to_vec(), superblock.salt).map_err(|fault| content(path, fault))?;
         if sealed != bytes {
-            return Err(content(path, "its data are not those it was sealed with; make it again"));
+            return Err(content(path, "the data changed after it was sealed; rebuild it"));
         }
         bytes.truncate(data_bytes);
         Ok(Self { data: bytes, superblock })
@@ -91,7 +91,7 @@ pub(crate) mod tests {
         let path = dir.path().join("slot");
         fs::write(&path, squashfs(300 * BLOCK_BYTES - 100)).unwrap();
         let unsealed = Slot::read(&path).err().unwrap().to_string();
-        assert!(unsealed.ends_with("not sealed; `proa-release seal` does that"), "{unsealed}");
+        assert!(unsealed.ends_with("not sealed; run `proa-release seal` first"), "{unsealed}");
 
         let root_hash = seal(&path, &"1.0.0".parse().unwrap()).unwrap();
         let slot = Slot::read(&path).unwrap();
@@ -111,6 +111,6 @@ pub(crate) mod tests {
         }
         fs::write(&path, b"MZ and so on").unwrap();
         let refused = seal(&path, &"1.0.0".parse().unwrap()).unwrap_err().to_string();
-        assert!(refused.ends_with("no squashfs"), "{refused}");
+        assert!(refused.ends_with("not a squashfs file system"), "{refused}");
     }
 }

@@ -15,7 +15,7 @@ pub fn start(args: impl Iterator<Item = String>) -> ExitCode {
     let error = Command::new(&program).arg0("proa").arg(NAME).args(args).exec();
     match error.kind() {
         io::ErrorKind::NotFound => eprintln!(
-            "proa: {NAME} needs the program {}, which is not there; the package that `make package` makes has it",
+            "proa: {NAME} requires {}, which is missing; install the package built by `make package`",
             program.display()
         ),
         _ => eprintln!("proa: {}: {error}", program.display()),

@@ -27,11 +27,11 @@ fn make(program: &Path) -> ExitCode {
             continue;
         }
         if link.symlink_metadata().is_ok() {
-            eprintln!("proa: {} is another program; it stays", link.display());
+            eprintln!("proa: {} is another program; not replacing it", link.display());
             continue;
         }
         if let Err(error) = symlink(target, &link) {
-            eprintln!("proa: cannot make the link {}: {error}", link.display());
+            eprintln!("proa: cannot create the link {}: {error}", link.display());
             return ExitCode::FAILURE;
         }
         made.push(name);

@@ -53,7 +53,7 @@ fn install_links(root: &Path) -> ExitCode {
             let _ = std::fs::remove_file(&link);
         }
         if let Err(error) = made.and_then(|()| symlink("/usr/bin/proa", &link)) {
-            eprintln!("proa: cannot make the link {}: {error}", link.display());
+            eprintln!("proa: cannot create the link {}: {error}", link.display());
             return ExitCode::FAILURE;
         }
     }

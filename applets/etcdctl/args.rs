@@ -25,33 +25,37 @@ pub const fn choice(name: &'static str, words: &'static str, help: &'static str)
 
 /// Flags that every command takes.
 pub const GLOBAL: &[Flag] = &[
-    value("endpoints", "where members are asked (default 127.0.0.1:2379)"),
+    value("endpoints", "comma-separated client URLs of the members (default 127.0.0.1:2379)"),
     choice(
         "write-out",
         "simple|json|fields|table|protobuf",
-        "simple, json, fields, table or protobuf (default simple)",
+        "output format: simple, json, fields, table or protobuf (default simple)",
     ),
-    value("dial-timeout", "for the connection to one endpoint (default 2s)"),
-    value("command-timeout", "for the answer to one request (default 5s)"),
-    value("keepalive-time", "accepted, without effect: connections are pinged every 10s"),
-    value("keepalive-timeout", "accepted, without effect: a ping may take 5s"),
+    value("dial-timeout", "timeout for connecting to an endpoint (default 2s)"),
+    value("command-timeout", "timeout for each request (default 5s)"),
+    value("keepalive-time", "accepted, without effect: the keepalive interval is always 10s"),
+    value("keepalive-timeout", "accepted, without effect: the keepalive timeout is always 5s"),
     switch("hex", "print keys and values as hexadecimal bytes"),
     switch("debug", "accepted, without effect"),
-    value("cacert", "members must have a certificate of these CAs (default: the system's)"),
-    value("cert", "our own certificate, with its chain"),
-    value("key", "the key of --cert"),
-    value("identity", "a person's file for a closed cluster (PROA_IDENTITY, ~/.config/proa/identity)"),
-    switch("insecure-skip-tls-verify", "believe any certificate"),
-    switch("insecure-transport", "no TLS to endpoints without a scheme (default true)"),
-    value("discovery-srv", "ask the members that the SRV records of this domain name (-d)"),
-    value("discovery-srv-name", "by _etcd-client[-ssl]-NAME._tcp instead of _etcd-client[-ssl]._tcp"),
+    value("cacert", "CA bundle used to verify the members' certificates (default: the system's CAs)"),
+    value("cert", "client certificate file, including its chain"),
+    value("key", "private key file for --cert"),
+    value(
+        "identity",
+        "identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)",
+    ),
+    switch("insecure-skip-tls-verify", "skip verification of the server's certificate (insecure)"),
+    switch("insecure-transport", "connect without TLS to endpoints that have no scheme (default true)"),
+    value("discovery-srv", "discover endpoints from the DNS SRV records of this domain"),
+    value("discovery-srv-name", "look up _etcd-client[-ssl]-NAME._tcp instead of _etcd-client[-ssl]._tcp"),
     switch(
         "insecure-discovery",
-        "records may name members without TLS or the domain's certificate (default true)",
+        "accept SRV records for endpoints without TLS or without a certificate for the domain \
+         (default true)",
     ),
-    value("user", "NAME, or NAME:PASSWORD: who asks (prompts for a password that is not given)"),
-    value("password", "the password of --user"),
-    switch("help", "print this"),
+    value("user", "user to authenticate as, NAME or NAME:PASSWORD (prompts if the password is omitted)"),
+    value("password", "password for --user"),
+    switch("help", "print help"),
 ];
 
 /// The flags that a command line may have.
@@ -220,7 +224,7 @@ impl Args {
             let given = match (given, flag.takes) {
                 (Some(given), None) if !is_bool(&given) => {
                     return Err(Failure::flag(format!(
-                        "invalid argument {given:?} for \"--{name}\" flag: give true or false"
+                        "invalid argument {given:?} for \"--{name}\" flag: expected true or false"
                     )));
                 }
                 (Some(given), _) => given,
@@ -256,7 +260,9 @@ impl Args {
         match self.get(name) {
             None => Ok(otherwise),
             Some(text) => text.parse().map_err(|_| {
-                Failure::flag(format!("invalid argument {text:?} for \"--{name}\" flag: give a whole number"))
+                Failure::flag(format!(
+                    "invalid argument {text:?} for \"--{name}\" flag: expected a whole number"
+                ))
             }),
         }
     }

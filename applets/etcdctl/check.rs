@@ -17,16 +17,16 @@ use super::http::{self, Ask};
 use super::{Context, emit, endpoints};
 
 pub const PERF: &[Flag] = &[
-    choice("load", "s|m|l|xl", "s, m, l or xl: how much (default s)"),
-    value("prefix", "where the keys go (default /etcdctl-check-perf/)"),
-    switch("auto-compact", "compact afterwards"),
-    switch("auto-defrag", "defragment afterwards"),
+    choice("load", "s|m|l|xl", "workload size: s, m, l or xl (default s)"),
+    value("prefix", "prefix for the test keys (default /etcdctl-check-perf/)"),
+    switch("auto-compact", "compact the history after the test"),
+    switch("auto-defrag", "defragment the members after the test"),
 ];
 pub const DATASCALE: &[Flag] = &[
-    choice("load", "s|m|l|xl", "s, m, l or xl: how much (default s)"),
-    value("prefix", "where the keys go (default /etcdctl-check-datascale/)"),
-    switch("auto-compact", "compact afterwards"),
-    switch("auto-defrag", "defragment afterwards"),
+    choice("load", "s|m|l|xl", "workload size: s, m, l or xl (default s)"),
+    value("prefix", "prefix for the test keys (default /etcdctl-check-datascale/)"),
+    switch("auto-compact", "compact the history after the test"),
+    switch("auto-defrag", "defragment the members after the test"),
 ];
 
 /// How long `check perf` writes.

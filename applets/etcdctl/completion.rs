@@ -5,7 +5,7 @@ use super::failure::Failure;
 use super::{APPLET, Context, emit, help, named};
 use crate::own;
 
-pub const COMPLETION: &[Flag] = &[switch("no-descriptions", "words without what they mean")];
+pub const COMPLETION: &[Flag] = &[switch("no-descriptions", "omit descriptions from the completions")];
 
 pub async fn completion(context: &Context) -> Result<(), Failure> {
     let [shell] = context.args.rest.as_slice() else {

@@ -41,7 +41,7 @@ pub fn by_words(
         None => {}
         Some("2") => return Ok(Some(Dialect::V2)),
         Some("3") => return Ok(Some(Dialect::V3)),
-        Some(other) => return Err(format!("unsupported API version ETCDCTL_API={other}: give 2 or 3")),
+        Some(other) => return Err(format!("unsupported API version ETCDCTL_API={other}: expected 2 or 3")),
     }
     if let [command, key] = words
         && matches!(command.as_str(), "get" | "watch")

@@ -16,11 +16,13 @@ use super::failure::Failure;
 use super::print::{Format, fields_of_header, human_bytes, line, table};
 use super::{Context, emit, emit_bytes, go, json};
 
-pub const ENDPOINT: &[Flag] = &[switch("cluster", "all endpoints of the member list")];
+pub const ENDPOINT: &[Flag] = &[switch("cluster", "use all endpoints from the cluster's member list")];
 pub const DEFRAG: &[Flag] =
     &[ENDPOINT[0], value("data-dir", "defragment this data directory of a stopped member instead")];
-pub const HASH_KV: &[Flag] =
-    &[switch("cluster", "all endpoints of the member list"), value("rev", "up to this revision")];
+pub const HASH_KV: &[Flag] = &[
+    switch("cluster", "use all endpoints from the cluster's member list"),
+    value("rev", "hash the keys up to this revision"),
+];
 
 /// The endpoints that are asked one by one.
 async fn endpoints(context: &Context) -> Result<Vec<String>, Failure> {
@@ -163,7 +165,7 @@ pub async fn endpoint_health(context: &Context) -> Result<(), Failure> {
     let mut found = Vec::new();
     for check in checks {
         let health = check.await;
-        found.push(health.map_err(|error| Failure::error(format!("a check ended early: {error}")))?);
+        found.push(health.map_err(|error| Failure::error(format!("a health check was aborted: {error}")))?);
     }
     match context.printer.format {
         Format::Json => emit(&line(&found.iter().map(json_of_health).collect())),

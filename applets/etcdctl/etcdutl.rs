@@ -15,11 +15,15 @@ use crate::Applet;
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "etcdutl", link: "/usr/bin/etcdutl", main, usage: describe };
 
-const ABOUT: &str = "Works on the store's snapshots and data directories.";
+const ABOUT: &str = "Inspect, restore and maintain the store's snapshots and data directories.";
 
 const GLOBAL: &[Flag] = &[
-    choice("write-out", "simple|json|fields|table", "simple, json, fields or table (default simple)"),
-    switch("help", "print this"),
+    choice(
+        "write-out",
+        "simple|json|fields|table",
+        "output format: simple, json, fields or table (default simple)",
+    ),
+    switch("help", "print help"),
 ];
 
 const BACKUP: &[Flag] = &[
@@ -98,7 +102,7 @@ fn describe() -> Usage {
             Usage { flags: command.flags.to_vec(), ..described },
         );
     }
-    program.notes.push("Exit statuses are those of etcdctl.".to_owned());
+    program.notes.push("Exit statuses are the same as for etcdctl.".to_owned());
     program
 }
 

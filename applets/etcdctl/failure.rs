@@ -22,13 +22,13 @@ const BAD_ARGS: u8 = 128;
 
 /// What they mean.
 pub const STATUSES: &[(u8, &str)] = &[
-    (0, "It did what it was asked to."),
-    (1, "The store said no or did not answer in time, or a command or flag is unknown."),
-    (2, "The store gave no answer that can be used."),
-    (3, "Standard input, or what is in the store, cannot be worked with."),
-    (4, "There is no such output format."),
-    (5, "A stream ended before it was told to."),
-    (128, "Arguments are missing, too many or wrong."),
+    (0, "Success."),
+    (1, "The store rejected the request or timed out, or a command or flag is unknown."),
+    (2, "The store returned no usable response."),
+    (3, "Standard input or the stored data is invalid."),
+    (4, "The output format is not supported."),
+    (5, "A stream was interrupted."),
+    (128, "Invalid arguments."),
 ];
 
 impl Failure {

@@ -12,30 +12,30 @@ use super::print::Format;
 use super::{Context, emit, emit_bytes};
 
 pub const GET: &[Flag] = &[
-    choice("consistency", "l|s", "l for linearizable (default) or s for serializable"),
-    choice("order", "ASCEND|DESCEND", "ASCEND or DESCEND"),
-    choice("sort-by", "CREATE|KEY|MODIFY|VALUE|VERSION", "CREATE, KEY, MODIFY, VALUE or VERSION"),
-    value("limit", "at most so many entries"),
-    value("rev", "read as of this revision"),
-    switch("prefix", "keys with this prefix"),
-    switch("from-key", "keys from this one on"),
-    switch("keys-only", "no values"),
-    switch("count-only", "only the count"),
-    switch("print-value-only", "no keys"),
+    choice("consistency", "l|s", "read consistency: l for linearizable (default) or s for serializable"),
+    choice("order", "ASCEND|DESCEND", "sort order: ASCEND or DESCEND"),
+    choice("sort-by", "CREATE|KEY|MODIFY|VALUE|VERSION", "sort field: CREATE, KEY, MODIFY, VALUE or VERSION"),
+    value("limit", "maximum number of results"),
+    value("rev", "read the keys at this revision"),
+    switch("prefix", "match all keys with this prefix"),
+    switch("from-key", "match all keys greater than or equal to KEY"),
+    switch("keys-only", "print only the keys"),
+    switch("count-only", "print only the number of keys"),
+    switch("print-value-only", "print only the values"),
 ];
 
 pub const PUT: &[Flag] = &[
-    value("lease", "attach the key to this lease (hexadecimal)"),
-    switch("prev-kv", "print the entry before"),
-    switch("ignore-value", "keep the value"),
-    switch("ignore-lease", "keep the lease"),
+    value("lease", "attach the key to this lease (hexadecimal ID)"),
+    switch("prev-kv", "print the previous key-value pair"),
+    switch("ignore-value", "keep the key's current value"),
+    switch("ignore-lease", "keep the key's current lease"),
 ];
 
 pub const DEL: &[Flag] = &[
-    switch("prefix", "keys with this prefix"),
-    switch("from-key", "keys from this one on"),
-    switch("range", "accepted: a second argument is a range as it is"),
-    switch("prev-kv", "print what was deleted"),
+    switch("prefix", "match all keys with this prefix"),
+    switch("from-key", "match all keys greater than or equal to KEY"),
+    switch("range", "accepted for compatibility; a second argument always specifies a range"),
+    switch("prev-kv", "print the deleted key-value pairs"),
 ];
 
 const PUT_NEEDS: &str = "put command needs 1 argument and input from stdin or 2 arguments";
@@ -43,7 +43,8 @@ const PUT_NEEDS: &str = "put command needs 1 argument and input from stdin or 2 
 /// hand at most to some hundred), so that `put k < /dev/zero` ends.
 const MAX_VALUE_BYTES: u64 = 1 << 30;
 
-pub const COMPACTION: &[Flag] = &[switch("physical", "wait until space is given back")];
+pub const COMPACTION: &[Flag] =
+    &[switch("physical", "wait until the compacted revisions are physically removed")];
 
 /// The key and range end of `KEY [RANGE_END]` with `--prefix` or `--from-key`.
 pub fn key_range(args: &Args, words: &[String], command: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
@@ -194,8 +195,9 @@ pub async fn compaction(context: &Context) -> Result<(), Failure> {
     let [text] = context.args.rest.as_slice() else {
         return Err(Failure::args("compaction command needs 1 argument"));
     };
-    let revision =
-        text.parse().map_err(|_| Failure::error(format!("bad revision {text:?}: give a whole number")))?;
+    let revision = text
+        .parse()
+        .map_err(|_| Failure::error(format!("bad revision {text:?}: expected a whole number")))?;
     let physical = context.args.is_on("physical");
     context.client.compact(CompactionRequest { revision, physical }).await?;
     emit(&format!("compacted revision {revision}\n"));

@@ -12,12 +12,13 @@ use super::print::{Format, fields_of_header, line};
 use super::{Context, emit, emit_bytes, go, json};
 
 pub const TIME_TO_LIVE: &[Flag] = &[switch("keys", "list the keys attached to the lease")];
-pub const KEEP_ALIVE: &[Flag] = &[switch("once", "renew once and end")];
+pub const KEEP_ALIVE: &[Flag] = &[switch("once", "renew the lease once and exit")];
 
 /// A lease id: hexadecimal, as every command prints it.
 pub fn parse_id(text: &str) -> Result<i64, Failure> {
-    let wrong =
-        |_| Failure::args(format!("bad lease ID {text:?}: give it in hexadecimal, as lease grant prints it"));
+    let wrong = |_| {
+        Failure::args(format!("bad lease ID {text:?}: expected a hexadecimal ID, as printed by lease grant"))
+    };
     i64::from_str_radix(text, 16).map_err(wrong)
 }
 
@@ -33,7 +34,7 @@ pub async fn grant(context: &Context) -> Result<(), Failure> {
         return Err(Failure::args("lease grant command needs TTL argument"));
     };
     let ttl =
-        text.parse().map_err(|_| Failure::args(format!("bad TTL {text:?}: give a number of seconds")))?;
+        text.parse().map_err(|_| Failure::args(format!("bad TTL {text:?}: expected a number of seconds")))?;
     context.printer.refuse(&[Format::Table])?;
     let answer = context.client.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
     let answer = answer.map_err(|error| Failure::error(format!("failed to grant lease ({error})")))?;

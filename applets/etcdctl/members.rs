@@ -11,9 +11,11 @@ use super::failure::Failure;
 use super::print::{Format, fields_of_header, line, table};
 use super::{Context, emit, emit_bytes, endpoints, go, json};
 
-pub const MEMBER_ADD: &[Flag] =
-    &[value("peer-urls", "where members reach the new one"), switch("learner", "add it without a vote")];
-pub const MEMBER_UPDATE: &[Flag] = &[value("peer-urls", "where members reach it now")];
+pub const MEMBER_ADD: &[Flag] = &[
+    value("peer-urls", "comma-separated peer URLs of the new member"),
+    switch("learner", "add the member as a non-voting learner"),
+];
+pub const MEMBER_UPDATE: &[Flag] = &[value("peer-urls", "new comma-separated peer URLs of the member")];
 
 /// Changes of members have no more forms than etcdctl's.
 const NO_FORM: [Format; 2] = [Format::Fields, Format::Table];

@@ -16,14 +16,14 @@ use super::{Context, emit};
 
 pub const MAKE_MIRROR: &[Flag] = &[
     value("prefix", "mirror the keys with this prefix"),
-    value("dest-prefix", "give them this prefix at the destination"),
-    switch("no-dest-prefix", "give them no prefix at the destination"),
-    value("dest-cacert", "the destination must have a certificate of these CAs"),
-    value("dest-cert", "our certificate for the destination, with its chain"),
-    value("dest-key", "the key of --dest-cert"),
-    switch("dest-insecure-transport", "no TLS to a destination without a scheme (default true)"),
-    value("dest-user", "NAME, or NAME:PASSWORD: who asks the destination"),
-    value("dest-password", "the password of --dest-user"),
+    value("dest-prefix", "replace the prefix with this one at the destination"),
+    switch("no-dest-prefix", "remove the prefix at the destination"),
+    value("dest-cacert", "CA bundle used to verify the destination's certificate"),
+    value("dest-cert", "client certificate file for the destination, including its chain"),
+    value("dest-key", "private key file for --dest-cert"),
+    switch("dest-insecure-transport", "connect without TLS if the destination has no scheme (default true)"),
+    value("dest-user", "user to authenticate as at the destination, NAME or NAME:PASSWORD"),
+    value("dest-password", "password for --dest-user"),
 ];
 
 /// Entries of one read. Source: etcd's `mirror`, `batchLimit`.
@@ -150,7 +150,7 @@ impl Mirror<'_> {
             while let Err(error) = self.destination.txn(request.clone()).await {
                 let Error::Unavailable { .. } = error else { return Err(error.into()) };
                 if !is_said {
-                    eprintln!("Warning: the destination does not answer ({error}); trying again");
+                    eprintln!("Warning: the destination is not responding ({error}); retrying");
                     is_said = true;
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -171,7 +171,7 @@ async fn next_events(watch: &mut Watch) -> Result<Vec<Event>, Failure> {
                 return Err(Failure::error("etcdserver: mvcc: required revision has been compacted"));
             }
             Some(WatchItem::Refused(error)) => return Err(error.into()),
-            None => return Err(Failure::error("the watch of the source has ended")),
+            None => return Err(Failure::error("the watch on the source cluster was closed")),
         }
     }
 }

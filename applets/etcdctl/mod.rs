@@ -153,16 +153,16 @@ const COMMANDS: &[Command] = commands! {
     ["endpoint", "hashkv"], endpoints::HASH_KV, "", "Prints the KV history hash for each endpoint", endpoints::endpoint_hashkv;
     ["alarm", "list"], &[], "", "Lists all alarms", endpoints::alarm_list;
     ["alarm", "disarm"], &[], "", "Disarms all alarms", endpoints::alarm_disarm;
-    ["defrag"], endpoints::DEFRAG, "", "Gives space of deleted data back", endpoints::defrag;
+    ["defrag"], endpoints::DEFRAG, "", "Reclaims the disk space of deleted data", endpoints::defrag;
     ["snapshot", "save"], &[], "FILE", "Stores a snapshot of one member's database in a file", snapshot::save;
-    ["snapshot", "status"], &[], "FILE", "Says what is in a snapshot", snapshot::status;
-    ["snapshot", "restore"], snapshot::RESTORE, "FILE", "Makes a member's data dir from a snapshot", snapshot::restore;
+    ["snapshot", "status"], &[], "FILE", "Prints the hash, revision, key count and size of a snapshot", snapshot::status;
+    ["snapshot", "restore"], snapshot::RESTORE, "FILE", "Creates a member's data directory from a snapshot", snapshot::restore;
     ["lock"], session::LOCK, "NAME [COMMAND ARG...]", "Acquires a named lock", session::lock;
     ["elect"], session::ELECT, "NAME [PROPOSAL]", "Observes and participates in leader election", session::elect;
     ["make-mirror"], mirror::MAKE_MIRROR, "DESTINATION", "Makes a mirror at the destination cluster", mirror::make_mirror;
-    ["check", "perf"], check::PERF, "", "Checks the performance of the cluster, for a minute", check::perf;
-    ["check", "datascale"], check::DATASCALE, "", "Checks the memory of a member that holds much data", check::datascale;
-    ["completion"], completion::COMPLETION, "bash|zsh|fish", "Prints a script that completes commands in a shell", completion::completion;
+    ["check", "perf"], check::PERF, "", "Runs a one-minute performance test against the cluster", check::perf;
+    ["check", "datascale"], check::DATASCALE, "", "Measures a member's memory usage under a large data set", check::datascale;
+    ["completion"], completion::COMPLETION, "bash|zsh|fish", "Prints a shell completion script", completion::completion;
     ["auth", "enable"], &[], "", "Enables authentication", auth::enable;
     ["auth", "disable"], &[], "", "Disables authentication", auth::disable;
     ["auth", "status"], &[], "", "Returns authentication status", auth::status;
@@ -222,7 +222,7 @@ fn run(words: &[String], dialect: Option<Dialect>) -> Result<Option<Vec<String>>
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("starting: {error}")))?;
+        .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
     let found = match command.words {
         // They work with files alone.
         ["completion"] | ["snapshot", "status" | "restore"] => Vec::new(),
@@ -365,7 +365,7 @@ fn unknown(word: &str, next: Option<&str>) -> String {
     let next = next.unwrap_or_default();
     let hint = match near::nearest(next, choices.iter().copied()) {
         Some(near) => format!("did you mean {word} {near}?"),
-        None => format!("give {word} {}", choices.join(", ")),
+        None => format!("expected {word} {}", choices.join(", ")),
     };
     format!("unknown command \"{word} {next}\" for \"etcdctl\"; {hint}")
 }
@@ -395,7 +395,7 @@ fn duration(args: &Args, name: &str) -> Result<Option<std::time::Duration>, Fail
     match proa_base::duration::parse(&text) {
         Ok(duration) if !duration.is_zero() => Ok(Some(duration)),
         Ok(_) | Err(_) => Err(Failure::flag(format!(
-            "invalid argument {text:?} for \"--{name}\" flag: give a duration such as 5s"
+            "invalid argument {text:?} for \"--{name}\" flag: expected a duration such as 5s"
         ))),
     }
 }

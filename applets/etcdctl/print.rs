@@ -41,7 +41,8 @@ impl Format {
             "protobuf" => Self::Protobuf,
             _ => {
                 return Err(Failure::feature(format!(
-                    "unsupported output format {text:?}: give simple, json, fields, table or protobuf"
+                    "unsupported output format {text:?}: expected simple, json, fields, table or \
+                     protobuf"
                 )));
             }
         })

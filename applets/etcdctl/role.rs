@@ -15,8 +15,10 @@ use super::failure::Failure;
 use super::print::{Format, fields_of_header, line};
 use super::{Context, emit, emit_bytes, go, json};
 
-pub const RANGE: &[Flag] =
-    &[switch("prefix", "every key with this prefix"), switch("from-key", "every key from this one on")];
+pub const RANGE: &[Flag] = &[
+    switch("prefix", "match all keys with this prefix"),
+    switch("from-key", "match all keys greater than or equal to KEY"),
+];
 
 fn only_role<'a>(context: &'a Context, command: &str) -> Result<&'a str, Failure> {
     context.printer.refuse(&[Format::Table])?;
@@ -154,7 +156,7 @@ pub async fn grant_permission(context: &Context) -> Result<(), Failure> {
         "readwrite" => Type::Readwrite,
         _ => {
             return Err(Failure::args(format!(
-                "invalid permission type: {kind}: give read, write or readwrite"
+                "invalid permission type: {kind}: expected read, write or readwrite"
             )));
         }
     };

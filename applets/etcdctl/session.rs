@@ -13,8 +13,9 @@ use super::failure::Failure;
 use super::print::Format;
 use super::{Context, emit_bytes};
 
-pub const LOCK: &[Flag] = &[value("ttl", "seconds until the lock of a dead process is free (default 10)")];
-pub const ELECT: &[Flag] = &[switch("listen", "only print who is elected, again and again (-l)")];
+pub const LOCK: &[Flag] =
+    &[value("ttl", "session TTL: seconds until the lock of a crashed process is released (default 10)")];
+pub const ELECT: &[Flag] = &[switch("listen", "observe the election and print each new leader")];
 
 /// Seconds that a dead candidate stays elected. Source: etcd's `concurrency`, `defaultSessionTTL`.
 const ELECT_TTL_S: i64 = 60;
@@ -54,8 +55,9 @@ struct Stop {
 
 impl Stop {
     fn listen() -> Result<Self, Failure> {
-        let one =
-            |kind| signal(kind).map_err(|error| Failure::error(format!("listening for signals: {error}")));
+        let one = |kind| {
+            signal(kind).map_err(|error| Failure::error(format!("cannot install signal handlers: {error}")))
+        };
         Ok(Self { interrupt: one(SignalKind::interrupt())?, terminate: one(SignalKind::terminate())? })
     }
 
@@ -123,7 +125,8 @@ async fn hold_lock(
         tokio::select! {
             outcome = &mut running => return outcome,
             () = session.ended() => {
-                eprintln!("Warning: the session expired, others may hold the lock while the command runs");
+                eprintln!("Warning: the session expired; another client may acquire the lock while the \
+                     command is still running");
                 return running.await;
             }
             // The terminal sends it to the command as well, which decides.

@@ -17,16 +17,31 @@ use super::print::{Format, Printer, human_bytes, line, table};
 use super::{Context, emit};
 
 pub const RESTORE: &[Flag] = &[
-    value("data-dir", "where the member is to live (default NAME.etcd)"),
-    value("name", "the member's name (default default)"),
-    value("initial-cluster", "all first members, NAME=PEER-URL,... (default default=http://localhost:2380)"),
-    value("initial-cluster-token", "keeps clusters apart (default etcd-cluster)"),
-    value("initial-advertise-peer-urls", "where others reach it (default http://localhost:2380)"),
-    switch("skip-hash-check", "take a copied database, which has no checksum"),
-    value("bump-revision", "go on so much later than the snapshot (default 1000000000; 0: exactly there)"),
-    switch("mark-compacted", "give up all before (default: yes, unless --bump-revision is given)"),
+    value("data-dir", "data directory to create (default NAME.etcd)"),
+    value("name", "name of the restored member (default default)"),
+    value(
+        "initial-cluster",
+        "members of the restored cluster, NAME=PEER-URL,... (default default=http://localhost:2380)",
+    ),
+    value(
+        "initial-cluster-token",
+        "token that distinguishes the restored cluster from others (default etcd-cluster)",
+    ),
+    value("initial-advertise-peer-urls", "peer URLs of the restored member (default http://localhost:2380)"),
+    switch(
+        "skip-hash-check",
+        "skip the checksum test; required for a database file copied from a data directory",
+    ),
+    value(
+        "bump-revision",
+        "amount to add to the snapshot's revision (default 1000000000; 0 keeps the revision)",
+    ),
+    switch(
+        "mark-compacted",
+        "compact all earlier revisions (default true, unless --bump-revision is specified)",
+    ),
     value("initial-memory-map-size", "accepted, without effect"),
-    value("wal-dir", "where its log is to be kept (default: in the data dir)"),
+    value("wal-dir", "directory for the write-ahead log (default: inside the data directory)"),
 ];
 
 /// Revisions that are left out by default: at 10 000 writes a second it takes
@@ -38,7 +53,7 @@ fn only_file(args: &Args) -> Result<&Path, Failure> {
     match args.rest.as_slice() {
         [file] => Ok(Path::new(file)),
         [] => Err(Failure::args("snapshot expects one argument: FILE")),
-        _ => Err(Failure::args("snapshot expects one argument: FILE, and nothing behind it")),
+        _ => Err(Failure::args("snapshot expects exactly one argument: FILE")),
     }
 }
 
@@ -77,7 +92,7 @@ async fn receive(context: &Context, part: &Path) -> Result<(), Failure> {
         is_whole = piece.remaining_bytes == 0;
     }
     if !is_whole {
-        return Err(Failure::error("the snapshot ended too early"));
+        return Err(Failure::error("the snapshot is truncated"));
     }
     let file = file.into_inner().map_err(|error| could_not("write", part, error.error()))?;
     file.sync_all().map_err(|error| could_not("sync", part, &error))?;
@@ -128,7 +143,7 @@ fn past(args: &Args) -> Result<Past, Failure> {
                 ));
             }
             0 => Past::Kept,
-            by if by < 0 => return Err(Failure::args("--bump-revision is a number from 0 on")),
+            by if by < 0 => return Err(Failure::args("--bump-revision must not be negative")),
             by if is_marked => Past::GivenUp(by),
             by => Past::Bumped(by),
         },
@@ -168,7 +183,7 @@ pub fn restore_file(args: &Args) -> Result<(), Failure> {
     let found = make(&wanted).map_err(|error| Failure::error(error.to_string()))?;
     let (dir, head) = (wanted.data_dir.display(), found.head);
     let gone = match head.compact_revision {
-        revision if revision > 0 => format!(", history before revision {revision} given up"),
+        revision if revision > 0 => format!(", history compacted before revision {revision}"),
         _ => String::new(),
     };
     emit(&format!("Snapshot restored into {dir} at revision {}{gone}\n", head.revision));

@@ -11,7 +11,7 @@ use super::failure::Failure;
 use super::print::Format;
 use super::{Context, emit, emit_bytes, kv};
 
-pub const TXN: &[Flag] = &[switch("interactive", "say what is read next")];
+pub const TXN: &[Flag] = &[switch("interactive", "prompt for each part of the transaction")];
 
 pub async fn txn(context: &Context) -> Result<(), Failure> {
     if !context.args.rest.is_empty() {
@@ -51,7 +51,9 @@ fn lines(input: &mut dyn BufRead) -> Result<Vec<String>, Failure> {
         let count = read.map_err(|error| Failure::input(format!("reading standard input: {error}")))?;
         if count == 0 {
             // What is cut off must not be carried out in part.
-            return Err(Failure::input("EOF: each of the three lists ends with an empty line"));
+            return Err(Failure::input(
+                "unexpected end of input: each of the three lists must end with an empty line",
+            ));
         }
         let line = line.trim();
         if line.is_empty() {

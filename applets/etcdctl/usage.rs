@@ -10,12 +10,10 @@ pub fn usage() -> Usage {
     if std::env::var("ETCDCTL_API").is_ok_and(|version| version == "2") {
         return older;
     }
-    let mut usage = program("Asks the store.", args::GLOBAL, args::SHORT);
+    let mut usage = program("Command-line client for the store.", args::GLOBAL, args::SHORT);
     usage.notes = vec![
-        "Each flag of all commands is also ETCDCTL_NAME in the environment.".to_owned(),
-        "Commands of API version 2, which was the usual one until 2019, have a page of their own: \
-         ETCDCTL_API=2 proa man etcdctl"
-            .to_owned(),
+        "Global flags can also be set in the environment, as ETCDCTL_NAME.".to_owned(),
+        "For the commands of the v2 API, run ETCDCTL_API=2 etcdctl --help.".to_owned(),
     ];
     usage.statuses = failure::STATUSES;
     let own = |flags| with_letters(flags, args::SHORT);
@@ -24,7 +22,7 @@ pub fn usage() -> Usage {
         add(&mut usage.commands, command.words, inner);
     }
     usage.commands.push(Usage::new("version", "Prints the version of etcdctl"));
-    usage.commands.push(Usage::new("help", "Says what a command takes"));
+    usage.commands.push(Usage::new("help", "Prints help for a command"));
     for command in older.commands {
         if usage.commands.iter().all(|known| known.name != command.name) {
             let flags = [command.flags, older.flags.clone()].concat();

@@ -17,13 +17,18 @@ use super::terminal::ask_twice;
 use super::{Context, emit};
 
 pub const ADD: &[Flag] = &[
-    switch("no-password", "a user without a password: known by a client certificate only"),
-    value("new-user-password", "the password (everybody on this machine can see it)"),
-    switch("interactive", "ask on the terminal (default true); false reads one line of standard input"),
+    switch("no-password", "create the user without a password, for client certificate authentication only"),
+    value("new-user-password", "the new user's password (visible to other processes on this machine)"),
+    switch(
+        "interactive",
+        "prompt on the terminal (default true); if false, read one line from standard input",
+    ),
 ];
-pub const PASSWD: &[Flag] =
-    &[switch("interactive", "ask on the terminal (default true); false reads one line of standard input")];
-pub const GET: &[Flag] = &[switch("detail", "show the permissions of the user's roles too")];
+pub const PASSWD: &[Flag] = &[switch(
+    "interactive",
+    "prompt on the terminal (default true); if false, read one line from standard input",
+)];
+pub const GET: &[Flag] = &[switch("detail", "also show the permissions of the user's roles")];
 
 fn is_interactive(context: &Context) -> bool {
     context.args.get("interactive").is_none() || context.args.is_on("interactive")

@@ -19,13 +19,13 @@ use super::print::{Format, Printer, fields_of_entry, fields_of_header, line};
 use super::{Context, emit, emit_bytes, go, json, kv, txn};
 
 pub const WATCH: &[Flag] = &[
-    value("rev", "from this revision on"),
-    choice("filter", "PUT|DELETE", "leave out PUT or DELETE"),
-    switch("prefix", "keys with this prefix"),
-    switch("from-key", "keys from this one on"),
-    switch("prev-kv", "print the entry before"),
-    switch("progress-notify", "say now and then how far the watch has come"),
-    switch("interactive", "read watch and progress commands from standard input (-i)"),
+    value("rev", "start watching at this revision"),
+    choice("filter", "PUT|DELETE", "omit PUT or DELETE events"),
+    switch("prefix", "match all keys with this prefix"),
+    switch("from-key", "match all keys greater than or equal to KEY"),
+    switch("prev-kv", "print the previous key-value pair"),
+    switch("progress-notify", "receive periodic progress notifications"),
+    switch("interactive", "read watch and progress commands from standard input"),
 ];
 
 /// Lines of `watch -i` read ahead of their watches.
@@ -84,7 +84,7 @@ fn read(args: &Args, environment: &Environment) -> Result<Asked, Failure> {
         None => Vec::new(),
         Some("PUT") => vec![FilterType::Noput as i32],
         Some("DELETE") => vec![FilterType::Nodelete as i32],
-        Some(other) => return Err(Failure::args(format!("bad filter {other:?}: give PUT or DELETE"))),
+        Some(other) => return Err(Failure::args(format!("bad filter {other:?}: expected PUT or DELETE"))),
     };
     let options = WatchOptions {
         from_revision: args.number("rev", 0)?,
@@ -143,7 +143,7 @@ async fn follow(
                 eprintln!("watch was canceled (etcdserver: mvcc: required revision has been compacted)");
                 emit_bytes(&render(printer, header, &[], revision));
                 return Err(Failure::interrupted(format!(
-                    "watch is canceled by the server; history begins at revision {revision}"
+                    "watch is canceled by the server; the oldest available revision is {revision}"
                 )));
             }
             Some(WatchItem::Refused(error)) => {
@@ -211,7 +211,7 @@ async fn run(command: &[String], revision: i64, event: &Event) -> Result<(), Fai
         .await;
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(Failure::error(format!("command {program:?} ended with {status}"))),
+        Ok(status) => Err(Failure::error(format!("command {program:?} failed: {status}"))),
         Err(error) => Err(Failure::error(format!("command {program:?}: {error}"))),
     }
 }

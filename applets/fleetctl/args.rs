@@ -415,7 +415,7 @@ fn command_word<'a>(words: &[&'a str]) -> Option<&'a str> {
 }
 
 fn refuse(spelling: &str, value: &str) -> EarlyExit {
-    stop(format!("{spelling}: bad value {value:?}: give seconds from 0.1 to 3600"))
+    stop(format!("{spelling}: bad value {value:?}: expected a number of seconds from 0.1 to 3600"))
 }
 
 pub fn stop(output: String) -> EarlyExit {

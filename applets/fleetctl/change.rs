@@ -119,8 +119,9 @@ async fn understand(
         // An instance is made of the template that the others were made of.
         if file.as_ref().is_some_and(|file| file.hash() != known.hash()) {
             eprintln!(
-                "WARNING: Unit {template} in registry differs from the file here, and is what {name} is made \
-                 of. fleetctl submit --replace {template} gives the cluster the new one."
+                "WARNING: Unit {template} in registry differs from the local file, and {name} is \
+                 created from the registry's version. To update it, run fleetctl submit \
+                 --replace {template}."
             );
         }
         file = Some(known);
@@ -128,7 +129,10 @@ async fn understand(
     let old = existing.as_ref().and_then(file_of);
     let current = file.as_ref().or(old.as_ref());
     let Some(current) = current else {
-        return Err(Error::Unknown { unit: name.to_string(), hint: ", and there is no such file here" });
+        return Err(Error::Unknown {
+            unit: name.to_string(),
+            hint: ", and there is no local file with that name",
+        });
     };
     let is_global = is_global(&name, current);
     let differs = file.as_ref().is_some_and(|file| old.as_ref().is_none_or(|old| old.hash() != file.hash()));
@@ -146,7 +150,8 @@ async fn understand(
     {
         let command = if state == DesiredState::Launched { "start" } else { "load" };
         eprintln!(
-            "WARNING: Unit {name} is {state} and keeps its file. fleetctl {command} --replace gives it the new one."
+            "WARNING: Unit {name} is {state} and keeps its current unit file. To update it, run \
+             fleetctl {command} --replace."
         );
     }
     let file = file.filter(|_| differs && (is_new || replace) && is_above.is_none());

@@ -82,7 +82,7 @@ async fn is_empty(remote: &Remote, machine: &Named, waiting: Waiting) -> Result<
         let gone = || Error::NotEmpty {
             machine: machine.legend.clone(),
             attempts,
-            instead: "its cordon was lifted meanwhile".to_owned(),
+            instead: "it was uncordoned during the drain".to_owned(),
         };
         let remaining = cordon.ok_or_else(gone)?.remaining;
         if remaining.is_empty() {
@@ -95,7 +95,7 @@ async fn is_empty(remote: &Remote, machine: &Named, waiting: Waiting) -> Result<
         }
         for unit in remaining.iter().filter(|unit| !unit.reason.is_empty()) {
             if told.get(&unit.name) != Some(&unit.reason) {
-                eprintln!("Unit {} stays: {}", unit.name, proa_base::text::printable(&unit.reason));
+                eprintln!("Unit {} cannot be moved: {}", unit.name, proa_base::text::printable(&unit.reason));
                 told.insert(unit.name.clone(), unit.reason.clone());
             }
         }
@@ -104,7 +104,7 @@ async fn is_empty(remote: &Remote, machine: &Named, waiting: Waiting) -> Result<
 }
 
 fn tell(unit: &Remaining) -> String {
-    let reason = if unit.reason.is_empty() { "on its way" } else { &unit.reason };
+    let reason = if unit.reason.is_empty() { "being moved" } else { &unit.reason };
     format!("{}: {reason}", unit.name)
 }
 

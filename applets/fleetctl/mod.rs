@@ -61,10 +61,10 @@ pub enum Error {
     #[error("no unit in the cluster matches {0:?}")]
     NoMatch(String),
     /// A word that stands for no machine.
-    #[error("no machine has an id that begins with {0:?}; fleetctl list-machines --full shows them")]
+    #[error("no machine ID starts with {0:?}; run fleetctl list-machines --full to see the IDs")]
     UnknownMachine(String),
     /// A word that stands for several.
-    #[error("{word:?} is the beginning of {count} ids; give more of its digits")]
+    #[error("machine ID prefix {word:?} is ambiguous ({count} matches); specify more digits")]
     ManyMachines {
         /// The word.
         word: String,
@@ -72,7 +72,7 @@ pub enum Error {
         count: usize,
     },
     /// A command without its machines.
-    #[error("name at least one machine")]
+    #[error("specify at least one machine")]
     NoMachines,
     /// About one machine.
     #[error("Machine {machine}: {source}")]
@@ -84,7 +84,7 @@ pub enum Error {
         source: remote::Error,
     },
     /// A machine that still has units after the attempts given.
-    #[error("Machine {machine} is not empty after {attempts} looks: {instead}")]
+    #[error("timed out waiting for machine {machine} to drain ({attempts} attempts): {instead}")]
     NotEmpty {
         /// The machine.
         machine: String,
@@ -94,10 +94,10 @@ pub enum Error {
         instead: String,
     },
     /// A command without its units.
-    #[error("name at least one unit")]
+    #[error("specify at least one unit")]
     NoUnits,
     /// A unit that did not get where it should within the attempts given.
-    #[error("Unit {unit} is not {wanted} after {attempts} looks: {instead}")]
+    #[error("timed out waiting for {unit} to be {wanted} ({attempts} attempts): {instead}")]
     NotReached {
         /// The unit.
         unit: String,
@@ -109,7 +109,7 @@ pub enum Error {
         instead: String,
     },
     /// A unit whose file its machine cannot use.
-    #[error("Unit {unit} cannot be on {machine}: {reason}")]
+    #[error("Unit {unit} cannot be loaded on {machine}: {reason}")]
     Refused {
         /// The unit.
         unit: String,
@@ -119,7 +119,10 @@ pub enum Error {
         reason: String,
     },
     /// A unit that was started and is no more.
-    #[error("Unit {unit} {state} on {machine}; fleetctl status {unit} and fleetctl journal {unit} say why")]
+    #[error(
+        "Unit {unit} {state} on {machine}; for details, run fleetctl status {unit} or fleetctl \
+         journal {unit}"
+    )]
     Failed {
         /// The unit.
         unit: String,
@@ -138,16 +141,16 @@ pub enum Error {
 
 /// What `fleetctl status` ends with is systemd's.
 const STATUSES: &[(u8, &str)] = &[
-    (0, "It did what it was asked to; of status: every unit is active."),
-    (1, "It did not; standard error says why."),
-    (3, "status alone: the first unit that is not active is inactive or has failed."),
-    (4, "status alone: systemd does not know the first unit that is not active."),
+    (0, "Success. For `status`: all units are active."),
+    (1, "Failure. The error is printed to standard error."),
+    (3, "`status` only: the first unit that is not active is inactive or failed."),
+    (4, "`status` only: the first unit that is not active is unknown to systemd."),
 ];
 
 fn usage() -> Usage {
     let notes = vec![
-        "In the environment: FLEETCTL_ENDPOINT, FLEETCTL_CA_FILE, FLEETCTL_CERT_FILE, FLEETCTL_KEY_FILE and \
-         FLEETCTL_REQUEST_TIMEOUT."
+        "Environment variables: FLEETCTL_ENDPOINT, FLEETCTL_CA_FILE, FLEETCTL_CERT_FILE, \
+         FLEETCTL_KEY_FILE and FLEETCTL_REQUEST_TIMEOUT."
             .to_owned(),
         old_flags::note(),
     ];

@@ -13,17 +13,17 @@ const PASSED_OVER_WITH_VALUE: [&str; 5] =
 pub fn note() -> String {
     let names = PASSED_OVER.iter().chain(&PASSED_OVER_WITH_VALUE).map(|name| format!("--{name}"));
     format!(
-        "Flags of the original that are taken and change nothing: {}.",
+        "These flags of CoreOS fleetctl are accepted and ignored: {}.",
         names.collect::<Vec<_>>().join(", ")
     )
 }
 
 /// What to do where the original goes by SSH.
-const NO_SSH: &str = "Proa's machines have no SSH server; start their fleetd with \
-    fleet.listen=0.0.0.0:49153 and give --endpoint=http://HOST:49153";
+const NO_SSH: &str = "Proa machines have no SSH server; boot them with fleet.listen=0.0.0.0:49153 and use \
+     --endpoint=http://HOST:49153";
 /// What stands in place of something that goes by SSH.
 pub fn no_ssh(word: &str) -> EarlyExit {
-    stop(format!("{word}: {NO_SSH}; fleetctl status and fleetctl journal show a unit from anywhere"))
+    stop(format!("{word}: {NO_SSH}; fleetctl status and fleetctl journal work remotely without SSH"))
 }
 
 /// The words without those flags of the original that change nothing here.
@@ -45,8 +45,8 @@ pub fn take_out(words: Vec<String>) -> Result<Vec<String>, EarlyExit> {
             Some("driver") => {
                 let driver = words.next().unwrap_or_default();
                 if !driver.eq_ignore_ascii_case("api") {
-                    let right = "the registry in the store is not the original's; leave the flag out";
-                    return Err(stop(format!("--driver={driver}: {right}, fleetctl asks fleetd")));
+                    let right = "Proa's registry format differs from CoreOS fleet's; omit the flag";
+                    return Err(stop(format!("--driver={driver}: {right} to use fleetd's API")));
                 }
             }
             Some(_) | None => rest.push(word),

@@ -37,7 +37,7 @@ pub enum Error {
         message: String,
     },
     /// Whoever answered is no fleetd.
-    #[error("the answer of {endpoint} cannot be understood: {text}")]
+    #[error("cannot parse the response from {endpoint}: {text}")]
     Garbage {
         /// Who answered.
         endpoint: Endpoint,
@@ -194,7 +194,7 @@ impl Remote {
             }
             next = format!("{path}?nextPageToken={}", encode(&token));
         }
-        Err(self.garbage("the list does not end".to_owned()))
+        Err(self.garbage("too many pages in the list".to_owned()))
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {

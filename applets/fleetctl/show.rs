@@ -32,7 +32,10 @@ pub async fn machines(remote: &Remote, args: &ListMachines) -> Result<(), Error>
     let fields = args.fields.clone().unwrap_or_else(|| view::default_machine_fields(&machines));
     print(&view::list_machines(&machines, &fields, style)?)?;
     if remote.is_open() && !args.no_legend {
-        eprintln!("This cluster is open: who reaches its machines is root on them. `proa-key` closes it.");
+        eprintln!(
+            "WARNING: Authentication is disabled, so this cluster is open: anyone who can reach its \
+             machines has root access. Enable authentication with `proa-key set`."
+        );
     }
     Ok(())
 }
@@ -123,7 +126,7 @@ async fn pour(answer: Response<Incoming>) -> Result<(), Error> {
     let mut body = answer.into_body();
     let mut terminal = stdout().is_terminal().then(PrintableStream::default);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Error::Output(format!("the answer broke off: {error}")))?;
+        let frame = frame.map_err(|error| Error::Output(format!("the response was interrupted: {error}")))?;
         if let Some(bytes) = frame.data_ref() {
             match &mut terminal {
                 Some(stream) => print(&stream.push(bytes))?,
@@ -147,5 +150,5 @@ fn write(bytes: &[u8]) -> Result<(), Error> {
     let mut out = stdout().lock();
     out.write_all(bytes)
         .and_then(|()| out.flush())
-        .map_err(|error| Error::Output(format!("cannot print: {error}")))
+        .map_err(|error| Error::Output(format!("cannot write to standard output: {error}")))
 }

@@ -19,7 +19,7 @@ use proa_fleet_model::{
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// It is no name of a unit.
-    #[error("{word:?} is no unit: {source}")]
+    #[error("invalid unit name {word:?}: {source}")]
     Name {
         /// As the user wrote it.
         word: String,
@@ -124,7 +124,7 @@ pub fn verify(words: &[String]) -> Result<(), Vec<super::Error>> {
         let name = name(word)?;
         match on_disk(word, &name)? {
             Some(_) => {
-                println!("Unit {name} is right");
+                println!("Unit {name} is valid");
                 Ok(())
             }
             None => Err(Error::File { path: word.into(), source: io::ErrorKind::NotFound.into() }.into()),
@@ -142,7 +142,7 @@ fn parse(path: PathBuf, bytes: &[u8], unit: &UnitName) -> Result<UnitFile, Error
     let content = |text: String| Error::Content { path: path.clone(), text };
     let text = text::decode(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-        content(format!("line {line}: not UTF-8 text; unit files are text"))
+        content(format!("line {line}: not valid UTF-8; unit files must be text"))
     })?;
     for remark in remarks(&text) {
         eprintln!("WARNING: {}", proa_base::text::printable(&format!("{}: {remark}", path.display())));

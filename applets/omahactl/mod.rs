@@ -44,10 +44,10 @@ pub enum Error {
         near: &'static str,
     },
     /// A word that can be no name.
-    #[error("bad name {0:?}: give up to 64 letters, digits, dots, dashes and underscores")]
+    #[error("bad name {0:?}: expected up to 64 letters, digits, dots, dashes and underscores")]
     Name(String),
     /// A word that is no setting.
-    #[error("bad setting {0:?}: give SETTING=VALUE")]
+    #[error("bad setting {0:?}: expected SETTING=VALUE")]
     Setting(String),
     /// A file that cannot be read.
     #[error("cannot read {}: {source}", path.display())]
@@ -67,13 +67,13 @@ pub enum Error {
         text: String,
     },
     /// A payload of the metadata that was not given.
-    #[error("the metadata names the payload {0}; give that file too")]
+    #[error("the metadata lists the payload {0}; pass that file too")]
     NoFile(String),
     /// A file that the metadata does not name.
-    #[error("the metadata names no payload {0:?}")]
+    #[error("the metadata does not list a payload named {0:?}")]
     Stranger(String),
     /// A payload that is not the one of the metadata.
-    #[error("{} is not the payload that the metadata names: it has {have}, not {want}", path.display())]
+    #[error("{} does not match the metadata: it has {have}, expected {want}", path.display())]
     OtherFile {
         /// The file.
         path: PathBuf,
@@ -184,7 +184,7 @@ async fn run(remote: &Remote, command: &Command) -> Result<String, Error> {
             }
             ["forget", machine] => {
                 remote.delete(&format!("instances/{}", name(machine)?)).await?;
-                Ok(format!("forgot machine {machine}\n"))
+                Ok(format!("removed the record of machine {machine}\n"))
             }
             words => Err(usage::wrong("instance", words)),
         },
@@ -194,7 +194,7 @@ async fn run(remote: &Remote, command: &Command) -> Result<String, Error> {
             }
             ["clear", version] => {
                 remote.delete(&format!("failed/{}", name(version)?)).await?;
-                Ok(format!("version {version} may be offered again\n"))
+                Ok(format!("version {version} can be offered again\n"))
             }
             words => Err(usage::wrong("failed", words)),
         },
@@ -211,9 +211,12 @@ async fn set_channel(remote: &Remote, channel: &str, version: &str) -> Result<St
     name(version)?;
     let path = format!("channels/{}", name(channel)?);
     let done = remote.call(Method::PUT, &path, Some(&json!({"version": version}))).await?;
-    let mut text = format!("channel {channel} is {version}\n");
+    let mut text = format!("channel {channel} now points to {version}\n");
     if done["new_group"] == true {
-        text.push_str(&format!("group {channel} follows it: one machine first, then 10 at a time\n"));
+        text.push_str(&format!(
+            "created group {channel}, which follows this channel: one machine updates first, then 10 \
+             at a time\n"
+        ));
     }
     // Whoever publishes what mends a failure must hear that nobody gets it yet, and whoever
     // goes back that some have the newer one already.
@@ -245,7 +248,7 @@ async fn group(remote: &Remote, args: &args::Group) -> Result<String, Error> {
         }
         ["halt", group, reason @ ..] => {
             let reason =
-                if reason.is_empty() { "an operator halted it".to_owned() } else { reason.join(" ") };
+                if reason.is_empty() { "halted by an operator".to_owned() } else { reason.join(" ") };
             let body = json!({"reason": reason});
             remote.call(Method::POST, &format!("{}/halt", path(group)?), Some(&body)).await?;
             Ok(told(args.json, &remote.get(&path(group)?).await?, show::group))

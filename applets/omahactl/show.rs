@@ -94,7 +94,7 @@ fn state(group: &Value) -> &'static str {
 /// Why a group is in its state, where that takes words.
 fn reason(group: &Value) -> String {
     match state(group) {
-        "expired" => "machines refuse the version for its age; publish a new one".to_owned(),
+        "expired" => "the release has expired; publish a new one".to_owned(),
         _ => cell(group, "/rollout/halt/reason"),
     }
 }
@@ -126,13 +126,16 @@ pub fn notes(list: &Value, channel: &str, version: &str) -> String {
         match state {
             "halted" | "paused" => {
                 let verb = if state == "halted" { "clear" } else { "resume" };
-                Some(format!("group {name} is {state}: it goes on with `omahactl group {verb} {name}`\n"))
+                Some(format!(
+                    "group {name} is {state}; to continue the rollout, run `omahactl group {verb} {name}`\n"
+                ))
             }
             _ => match newer(group, version) {
                 0 => None,
                 count => Some(format!(
-                    "{count} machines of group {name} have a newer version already, or are about to: \
-                     `omahactl group halt {name}` takes it back where it does not run yet\n"
+                    "{count} machines in group {name} already have a newer version or are \
+                     installing it; `omahactl group halt {name}` cancels it on those that have \
+                     not rebooted yet\n"
                 )),
             },
         }

@@ -31,7 +31,7 @@ pub fn names() -> Vec<&'static str> {
 pub fn script(shell: &str, names: &[&str]) -> Result<String, String> {
     let known = SHELLS.iter().find(|(name, ..)| *name == shell);
     let (_, script, ..) =
-        known.ok_or_else(|| format!("there is no completion for {shell}; give bash, zsh or fish"))?;
+        known.ok_or_else(|| format!("unsupported shell {shell}; expected bash, zsh or fish"))?;
     Ok(script.replace("NAMES", &names.join(" ")))
 }
 

@@ -26,30 +26,34 @@ pub fn usage() -> Usage {
     let shells = Argument { help: "the shell", ..Argument::list("bash|zsh|fish")[0] };
     let page = Argument::list("COMMAND");
     let mut commands = vec![
-        Usage { arguments: page, ..Usage::new("man", "Print the manual page of a command.") },
+        Usage { arguments: page, ..Usage::new("man", "Print the man page of a command.") },
         Usage {
             arguments: vec![shells],
-            notes: vec!["bash reads it by: source <(proa completion bash)".to_owned()],
-            ..Usage::new("completion", "Print a script that completes all commands in a shell.")
+            notes: vec!["To enable it in bash, run: source <(proa completion bash)".to_owned()],
+            ..Usage::new("completion", "Print a shell completion script for all commands.")
         },
         Usage {
             notes: vec![
-                "proa cluster --help prints its options. It is a program of its own, which packages have."
-                    .to_owned(),
+                "This command is included in the package. Run proa cluster --help for its flags.".to_owned(),
             ],
-            ..Usage::new("cluster", "Boot a cluster in QEMU on this computer.")
+            ..Usage::new("cluster", "Boot a demo cluster in QEMU on this computer.")
         },
     ];
     commands.extend(APPLETS.iter().map(|applet| (applet.usage)()));
     let flags = vec![
-        Flag::value("install-links", "dir", "make a link for each command, as in an image whose root is DIR"),
+        Flag::value(
+            "install-links",
+            "dir",
+            "create a symbolic link for each command under the root directory DIR, or next to the \
+             binary if DIR is omitted",
+        ),
         Flag::value(
             "install-help",
             "dir",
-            "write all manual pages and completions to where they belong below DIR",
+            "install all man pages and shell completions under the root directory DIR",
         ),
     ];
-    let about = "Every command of Proa, by its name.";
+    let about = "The multicall binary that contains all of Proa's commands.";
     Usage { flags, commands, statuses: STATUSES, ..Usage::new("proa", about) }
 }
 
@@ -57,9 +61,9 @@ pub fn usage() -> Usage {
 const NOT_FOUND: u8 = 127;
 
 const STATUSES: &[(u8, &str)] = &[
-    (0, "It did what it was asked to."),
-    (1, "It did not; standard error says why."),
-    (NOT_FOUND, "There is no such command."),
+    (0, "Success."),
+    (1, "Failure. The error is printed to standard error."),
+    (NOT_FOUND, "Unknown command."),
 ];
 
 /// Does what `proa` can do itself; `None` for a word that it does not know, and that is like none.
@@ -72,16 +76,16 @@ pub fn own(word: &str, rest: Vec<String>) -> Option<ExitCode> {
     let done = match words.as_slice() {
         ["help" | "--help" | "-h"] => page("proa").map(|page| print!("{}", page.text())),
         ["help" | "man", name] => page(name).map(|page| print!("{}", page.text())),
-        ["man", ..] => Err("name one command, as in: proa man fleetctl".to_owned()),
+        ["man", ..] => Err("specify one command, for example: proa man fleetctl".to_owned()),
         ["completion", shell] => install::script(shell, &install::names()).map(|script| print!("{script}")),
-        ["completion", ..] => Err("name your shell: bash, zsh or fish".to_owned()),
+        ["completion", ..] => Err("specify a shell: bash, zsh or fish".to_owned()),
         ["--install-help", root] => install::below(root.as_ref()),
         _ => {
             let usage = usage();
             let flags = usage.flags.iter().map(|flag| format!("--{}", flag.name)).collect::<Vec<_>>();
             let known = usage.commands.iter().map(|command| command.name);
             let near = nearest(word, known.chain(flags.iter().map(String::as_str)))?;
-            eprintln!("proa: there is no command {word}; did you mean {near}?");
+            eprintln!("proa: unknown command {word}; did you mean {near}?");
             return Some(ExitCode::from(NOT_FOUND));
         }
     };
@@ -110,8 +114,8 @@ fn page(name: &str) -> Result<Page, String> {
         Some(applet) => Ok(Page::new(name, &(applet.usage)())),
         None => {
             let names = APPLETS.iter().map(|applet| applet.name);
-            let hint = hint(name, names, "proa --help lists the commands");
-            Err(format!("there is no command {name}; {hint}"))
+            let hint = hint(name, names, "run 'proa --help' for a list of commands");
+            Err(format!("unknown command {name}; {hint}"))
         }
     }
 }
@@ -121,6 +125,6 @@ fn own_page() -> Page {
     let mut usage = usage();
     usage.commands.retain(|command| crate::find(command.name).is_none());
     let names: Vec<&str> = APPLETS.iter().map(|applet| applet.name).collect();
-    usage.notes.push(format!("The commands, each with a page of its own: {}.", names.join(", ")));
+    usage.notes.push(format!("Each of these commands has its own man page: {}.", names.join(", ")));
     Page::new("proa", &usage)
 }

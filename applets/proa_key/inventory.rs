@@ -52,8 +52,8 @@ impl Store {
     /// With the identity of whoever runs the command.
     pub fn of_user(endpoints: Option<String>, identity: Option<String>) -> Result<Self> {
         let pass = Pass::of_user(identity)?.ok_or(
-            "no cluster key and no identity: run this as root on a machine, or pass --identity FILE; if \
-             this cluster is open, everybody who reaches it is let in",
+            "no cluster key or identity found: run this as root on a machine, or pass --identity \
+             FILE (an unauthenticated cluster has no identities)",
         )?;
         Self::new(given_endpoints(endpoints), pass)
     }
@@ -100,7 +100,7 @@ impl Store {
         let is_known = issued().next().is_some();
         revocation_warning(name, is_known, &valid).inspect(|warning| super::warn(warning));
         Ok(match is_known {
-            true => format!("{name} is shut out; a file that is made from now on lets in again\n"),
+            true => format!("revoked all identities of {name}; identities issued from now on are valid\n"),
             false => format!("identities named exactly {name:?} are revoked, if there are any\n"),
         })
     }

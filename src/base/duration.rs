@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A text that is no duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a duration is numbers with units, such as 500ms, 30s or 1h30m")]
+#[error("expected a duration such as 500ms, 30s or 1h30m")]
 pub struct BadDuration;
 
 /// Reads `300ms`, `1.5h`, `2h45m`; a bare `0` is zero.

@@ -10,7 +10,7 @@ pub struct MachineId(u128);
 
 /// A text that is no machine id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a machine id is 32 lower-case hex digits, not all zero")]
+#[error("a machine ID must be 32 lowercase hexadecimal digits, not all zero")]
 pub struct BadMachineId;
 
 impl MachineId {

@@ -16,22 +16,23 @@ pub const MACHINE: Program = Program {
         setting(
             "network",
             "",
-            "the cluster's network: each machine gives itself an address in it",
+            "subnet in which each machine assigns itself an address, for networks without DHCP",
             checks::network,
         ),
-        setting("interface", "eth0", "the interface on the cluster's network", checks::interface),
-        setting("dhcp", "", "the only interface that asks a DHCP server, false for none", checks::interface),
-        switch("plain", "false", "start without what was changed outside of /var", checks::boolean),
+        setting("interface", "eth0", "network interface used for cluster traffic", checks::interface),
+        setting("dhcp", "", "use DHCP only on this interface; false disables DHCP", checks::interface),
+        switch("plain", "false", "boot without local changes to files outside /var", checks::boolean),
         switch(
             "autologin",
             "false",
-            "a root shell without a password on the consoles, or on the one named: ttyS1",
+            "start a root shell without a password on all consoles, or on the specified one, \
+             such as ttyS1",
             checks::interface,
         ),
         setting(
             "watchdog",
             "60",
-            "seconds without a sign of life after which the machine restarts; 0 never",
+            "hardware watchdog timeout in seconds, after which a hung machine reboots; 0 disables it",
             checks::number,
         ),
         setting(
@@ -43,29 +44,41 @@ pub const MACHINE: Program = Program {
         setting(
             "ntp",
             "",
-            "who sets the clock, parted by commas; servers of the network or a public one unless set, false for nobody",
+            "comma-separated NTP servers; false disables NTP (default: the servers from DHCP, or \
+             a public server)",
             checks::hosts,
         ),
         setting(
             "timezone",
             "",
-            "the machine's time zone, Europe/Berlin: that of its logs, containers and reboot windows; else UTC",
+            "time zone for logs, containers and reboot windows, such as Europe/Berlin (default: UTC)",
             checks::timezone,
         ),
         setting(
             "disk",
             "",
-            "the disk to start from, /dev/nvme0n1; any with a system unless named",
+            "disk to boot from, such as /dev/nvme0n1 (default: any disk with Proa on it)",
             checks::any,
         ),
-        setting("slot", "", "the slot that a kernel was started for; set by /init alone", checks::any),
+        setting(
+            "slot",
+            "",
+            "internal: the slot that this kernel was started for; set only by /init",
+            checks::any,
+        ),
         setting(
             "key",
             "",
-            "the cluster's key, which closes it; taken out of the command line by /init",
+            "cluster key, which enables authentication; /init removes it from the visible kernel \
+             command line",
             checks::any,
         ),
-        setting("key-file", "/var/lib/proa/key", "where a machine keeps that key", checks::any),
+        setting(
+            "key-file",
+            "/var/lib/proa/key",
+            "file in which the machine stores the cluster key",
+            checks::any,
+        ),
     ],
 };
 

@@ -15,7 +15,7 @@ pub struct Network {
 
 /// A text that is no network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a network is an IPv4 address and a prefix length of 8 to 30, such as 10.77.0.0/16")]
+#[error("expected an IPv4 network with a prefix length from 8 to 30, such as 10.77.0.0/16")]
 pub struct BadNetwork;
 
 impl FromStr for Network {

@@ -99,13 +99,13 @@ pub enum BadSetting {
         hint: String,
     },
     /// A flag at the end of the line that needs a value.
-    #[error("flag {spelling} needs a value")]
+    #[error("flag {spelling} requires a value")]
     NoValue {
         /// As the user wrote it.
         spelling: String,
     },
     /// A word that is no flag.
-    #[error("unexpected argument {word:?}; {program} takes only flags")]
+    #[error("unexpected argument {word:?}; {program} accepts only flags")]
     Stray {
         /// The word.
         word: String,

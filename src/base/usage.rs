@@ -37,7 +37,7 @@ pub struct Usage {
 
 /// The exit statuses of a program that has no others.
 pub const STATUSES: &[(u8, &str)] =
-    &[(0, "It did what it was asked to."), (1, "It did not; standard error says why.")];
+    &[(0, "Success."), (1, "Failure. The error is printed to standard error.")];
 
 /// A flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -39,7 +39,7 @@ pub fn mount(slots: &Slots) {
         add_words(&folder.join(WORDS_FILE))
     };
     if let Err(error) = read() {
-        console::say(format_args!("the boot partition is not read: {}", console::chain(&error)));
+        console::say(format_args!("cannot read the boot partition: {}", console::chain(&error)));
     }
 }
 
@@ -53,7 +53,7 @@ fn add_words(file: &Path) -> Result<(), StartError> {
     for line in lines(&decode_any(&text)) {
         match line {
             Ok(line) => words += &format!("{line} "),
-            Err(fault) => console::say(format_args!("{WORDS_FILE}, {fault}; it is not read")),
+            Err(fault) => console::say(format_args!("{WORDS_FILE}, {fault}; ignoring the file")),
         }
     }
     too_late(&words).for_each(|fault| console::say(format_args!("{WORDS_FILE}, {fault}")));
@@ -72,11 +72,11 @@ fn lines(text: &str) -> impl Iterator<Item = Result<&str, String>> {
     lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(|(number, line)| {
         if line.contains('\0') {
             // To whoever reads the command line it ends there.
-            Err(format!("line {number}: this is no text"))
+            Err(format!("line {number}: not valid text"))
         } else if line.matches('"').count() % 2 == 1 {
-            Err(format!("line {number}: a quote is not closed"))
+            Err(format!("line {number}: unterminated quote"))
         } else if line.split_whitespace().any(|word| word == "--") {
-            Err(format!("line {number}: nothing may stand behind --"))
+            Err(format!("line {number}: parameters after -- are not allowed"))
         } else {
             Ok(line)
         }
@@ -86,7 +86,9 @@ fn lines(text: &str) -> impl Iterator<Item = Result<&str, String>> {
 /// What is wrong with words that do nothing here.
 fn too_late(words: &str) -> impl Iterator<Item = String> {
     let words = cmdline::parse(words).into_iter().filter(|word| TOO_LATE.contains(&word.key.as_str()));
-    words.map(|word| format!("{}: read too late here; it must come from the boot loader", word.key))
+    words.map(|word| {
+        format!("{}: this parameter has no effect in this file; set it in the boot loader", word.key)
+    })
 }
 
 /// Whether these can be a machine's words for the kernel command line.
@@ -109,8 +111,8 @@ mod tests {
         let want = [
             Ok("proa.autologin"),
             Ok("a=\"b c\" d"),
-            Err("line 5: a quote is not closed".to_owned()),
-            Err("line 6: nothing may stand behind --".to_owned()),
+            Err("line 5: unterminated quote".to_owned()),
+            Err("line 6: parameters after -- are not allowed".to_owned()),
             Ok("last"),
         ];
         assert_eq!(read, want);
@@ -122,17 +124,17 @@ mod tests {
         assert_eq!(lines(&decode_any(&wide)).collect::<Vec<_>>(), [Ok("a=b")]);
         assert_eq!(lines(&decode_any(b"a=b\n")).collect::<Vec<_>>(), [Ok("a=b")]);
         let unmarked = decode_any(&wide[2..]);
-        assert_eq!(lines(&unmarked).next(), Some(Err("line 1: this is no text".to_owned())));
+        assert_eq!(lines(&unmarked).next(), Some(Err("line 1: not valid text".to_owned())));
     }
 
     #[test]
     fn words_that_do_nothing_here_are_refused() {
         assert_eq!(check_words("proa.autologin etcd.name=ip"), Ok(()));
-        let want = "memmap: read too late here; it must come from the boot loader".to_owned();
+        let want = "memmap: this parameter has no effect in this file; set it in the boot loader".to_owned();
         assert_eq!(check_words("proa.autologin\nmemmap=1M$1G"), Err(want));
         assert_eq!(check_words("ip=10.0.0.5::10.0.0.1:24::eth0:off:10.0.0.1"), Ok(()));
-        let want = "nameserver=example: give an address".to_owned();
+        let want = "nameserver=example: expected an IP address".to_owned();
         assert_eq!(check_words("nameserver=example"), Err(want));
-        assert_eq!(check_words("a=\"b"), Err("line 1: a quote is not closed".to_owned()));
+        assert_eq!(check_words("a=\"b"), Err("line 1: unterminated quote".to_owned()));
     }
 }

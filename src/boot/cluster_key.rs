@@ -143,7 +143,10 @@ fn keep_one_of(
         })?;
     }
     if !kept.exists() {
-        console::say("this machine is open: who reaches its store is root here; `proa-key new` makes a key");
+        console::say(
+            "authentication is disabled: anyone who can reach this machine's store has root access; \
+             create a key with `proa-key generate`",
+        );
     }
     Ok(())
 }
@@ -168,12 +171,14 @@ fn take(kept: &Path, given: &str) -> Result<(), StartError> {
             keys.render()
         }
         Err(error) if fs::read_to_string(kept).is_ok_and(|known| !known.is_empty()) => {
-            console::say_for_the_log(format_args!("{WORD}: {error}; the machine goes by the one it had"));
+            console::say_for_the_log(format_args!("{WORD}: {error}; keeping the previous key"));
             return Ok(());
         }
         // Without a key the machine would be open to everybody, which nobody asked for.
         Err(error) => {
-            console::say_for_the_log(format_args!("{WORD}: {error}; the store does not start without it"));
+            console::say_for_the_log(format_args!(
+                "{WORD}: {error}; the store will not start without a valid key"
+            ));
             String::new()
         }
     };

@@ -34,7 +34,8 @@ pub fn write_initramfs(out: &mut impl Write, program: &[u8], file: (&str, &[u8])
 }
 
 fn write_member(out: &mut impl Write, inode: u32, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
-    let size = u32::try_from(bytes.len()).map_err(|_| io::Error::other("a program of over 4 GiB"))?;
+    let size =
+        u32::try_from(bytes.len()).map_err(|_| io::Error::other("the program is larger than 4 GiB"))?;
     let links = 1;
     let name_bytes = name.len() as u32 + 1;
     // Owner, time, devices and checksum are 0.

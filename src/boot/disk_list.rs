@@ -18,12 +18,12 @@ const SIGNATURES: [(usize, &[u8], &str); 9] = [
     (0, b"LUKS\xba\xbe", "encrypted data (LUKS)"),
     (0, b"XFSB", "a file system (xfs)"),
     (3, b"NTFS    ", "a file system (ntfs)"),
-    (0x200, b"LABELONE", "a part of a volume group (LVM)"),
+    (0x200, b"LABELONE", "an LVM physical volume"),
     (0x438, &[0x53, 0xef], "a file system (ext4)"),
-    (0x1000, &[0xfc, 0x4e, 0x2b, 0xa9], "a part of a RAID (md)"),
-    (0x8001, b"CD001", "a CD's file system"),
+    (0x1000, &[0xfc, 0x4e, 0x2b, 0xa9], "a software RAID member (md)"),
+    (0x8001, b"CD001", "a file system (ISO 9660)"),
     (0x1_0040, b"_BHRfS_M", "a file system (btrfs)"),
-    (0x1fe, &[0x55, 0xaa], "partitions without a GPT"),
+    (0x1fe, &[0x55, 0xaa], "a non-GPT partition table"),
 ];
 
 /// The disks that the system can be installed on: not what the kernel makes of others, as the
@@ -49,7 +49,7 @@ fn rows(sys_block: &Path, disks: &[Disk], running: Option<&Path>) -> String {
         let sys_disk = sys_block.join(disk.path().file_name().unwrap_or_default());
         let mut holds = holds(disk);
         if running == Some(disk.path()) {
-            holds += "; this system runs from it";
+            holds += "; this is the boot disk";
         }
         let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
         let path = disk.path().display().to_string();
@@ -126,7 +126,7 @@ fn names(partitions: &[Partition]) -> String {
         name => name.to_owned(),
     };
     match partitions {
-        [] => "a partition table without partitions".to_owned(),
+        [] => "an empty partition table".to_owned(),
         some => some.iter().map(name).collect::<Vec<_>>().join(", "),
     }
 }
@@ -142,7 +142,7 @@ fn without_table(disk: &Disk) -> String {
     match SIGNATURES.iter().find(is_there) {
         Some((.., whose)) => (*whose).to_owned(),
         None if start.iter().all(|byte| *byte == 0) => "nothing".to_owned(),
-        None => "data of an unknown kind".to_owned(),
+        None => "unrecognized data".to_owned(),
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
                 vec!["DISK", "SIZE", "MODEL", "SERIAL", "HOLDS"],
                 vec!["nvme0n1", "4.2 MB", "Fast SSD 980", "S5GX", "nothing"],
                 vec!["sda", "4.2 MB", "ST4000", "WX12", "a file system (ext4)"],
-                vec!["vda", "4.2 MB", "-", "root", "data of an unknown kind; this system runs from it"],
+                vec!["vda", "4.2 MB", "-", "root", "unrecognized data; this is the boot disk"],
                 vec!["vdb", "4.2 MB", "-", "-", "Windows, partition 5"],
             ]
         );

@@ -54,7 +54,7 @@ pub fn wait(words: &[Word]) -> Result<Vec<Slots>, StartError> {
             continue;
         }
         if !is_there {
-            console::say("the disk that the firmware started did not appear");
+            console::say("the disk that the firmware booted from was not detected");
         }
         match found[..] {
             [] => return Err(StartError::NoDisk { waited: DISK_WAIT, seen }),
@@ -63,7 +63,7 @@ pub fn wait(words: &[Word]) -> Result<Vec<Slots>, StartError> {
                 let names: Vec<_> = found.iter().map(|slots| slots.disk().path().to_string_lossy()).collect();
                 let (names, first) = (names.join(" and "), first.disk().path().display());
                 console::say(format_args!(
-                    "there are systems on {names}: {first} is taken unless proa.disk= names another"
+                    "found Proa on {names}: booting from {first}; set proa.disk= to choose another disk"
                 ));
                 return Ok(found);
             }
@@ -78,7 +78,7 @@ pub fn device(disk: &Disk, number: u32, first_lba: u64) -> Result<PathBuf, Start
     if let Some(device) = find() {
         return Ok(device);
     }
-    disk.reread().map_err(cannot("read the partition table again"))?;
+    disk.reread().map_err(cannot("reread the partition table"))?;
     let deadline = Instant::now() + PARTITION_WAIT;
     loop {
         match find() {
@@ -126,7 +126,7 @@ fn look(sys_block: &Path, dev: &Path, wanted: Wanted<'_>) -> (Vec<Slots>, String
         }
     }
     if found.is_empty() && seen.is_empty() {
-        seen.push_str("; there is no disk at all");
+        seen.push_str("; no disks were detected");
     }
     (found, seen)
 }
@@ -139,7 +139,7 @@ fn examine(disk: Result<Disk, DiskError>, wanted: Wanted<'_>) -> Result<Slots, S
     let disk = disk.map_err(|error| console::chain(&error))?;
     let path = disk.path().display().to_string();
     if !wanted.disk.is_empty() && wanted.disk != path {
-        return Err(format!("{path} is not {}, which proa.disk= names", wanted.disk));
+        return Err(format!("{path} is not the disk specified by proa.disk={}", wanted.disk));
     }
     let slots = Slots::find(disk.clone()).map_err(|error| console::chain(&error))?;
     let slots = slots.ok_or_else(|| without_slots(&disk))?;
@@ -164,8 +164,10 @@ fn without_slots(disk: &Disk) -> String {
     let is_for_512 =
         sector_bytes != 512 && Disk::open(disk.path(), 512).and_then(|disk| disk.table()).is_ok();
     match is_for_512 {
-        true => format!("{path} has sectors of {sector_bytes} bytes, and a partition table for 512"),
-        false => format!("{path} has none"),
+        true => {
+            format!("{path} has {sector_bytes}-byte sectors, but its partition table is for 512-byte sectors")
+        }
+        false => format!("{path} has no slots"),
     }
 }
 
@@ -216,7 +218,7 @@ mod tests {
     fn only_a_disk_with_a_system_counts_and_the_command_line_may_name_one() {
         let machine = tempfile::tempdir().unwrap();
         let (sys, dev) = (machine.path().join("sys"), machine.path().join("dev"));
-        assert_eq!(look(&sys, &dev, Wanted::default()).1, "; there is no disk at all");
+        assert_eq!(look(&sys, &dev, Wanted::default()).1, "; no disks were detected");
         add(machine.path(), "coreos", 512, "");
         add(machine.path(), "large", 4096, "new");
         add(machine.path(), "new", 512, "new");
@@ -242,8 +244,7 @@ mod tests {
         assert_eq!(
             seen,
             format!(
-                "; {dev}/coreos has no system in its slots (no squashfs)\
-             ; {dev}/large has sectors of 4096 bytes, and a partition table for 512"
+                "; {dev}/coreos has no system in its slots (not a squashfs file system); {dev}/large has 4096-byte sectors, but its partition table is for 512-byte sectors"
             )
         );
     }

@@ -13,19 +13,20 @@ use std::{
 /// Why the machine does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("no disk with a system in a slot (partition type {}) appeared within {} s{seen}", layout::SLOT_TYPE, waited.as_secs())]
+    #[error("no disk with a system slot (partition type {}) was detected within {} s{seen}", layout::SLOT_TYPE, waited.as_secs())]
     NoDisk { waited: Duration, seen: String },
     #[error(
-        "no slot is bootable; write the image to the disk again, or set a slot's attributes from another system"
+        "no slot is bootable; write the image to the disk again, or boot another system and \
+         change a slot's flags with slotctl"
     )]
     NoSlot { why: Vec<String> },
     #[error("{} has no state partition (type {})", disk.display(), layout::STATE_TYPE)]
     NoState { disk: PathBuf },
-    #[error("the state partition cannot be used: it must hold {}", layout::STATE_FILE_SYSTEM)]
+    #[error("cannot use the state partition: its file system must be {}", layout::STATE_FILE_SYSTEM)]
     State(#[source] MountError),
-    #[error("partition {number} of {} is in its table, but the kernel has no device for it", disk.display())]
+    #[error("partition {number} of {} is in the partition table, but the kernel has no device for it", disk.display())]
     NoDevice { number: u32, disk: PathBuf },
-    #[error("the first stage left no record of what it started")]
+    #[error("the boot record from the first stage is missing")]
     NoRecord(#[source] io::Error),
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -50,25 +51,25 @@ pub fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> StartError {
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the texts say it")]
 pub enum InstallError {
-    #[error("only a machine that runs Proa can install it")]
+    #[error("proa-install must be run on a machine that has booted Proa")]
     NotRunning(#[source] io::Error),
-    #[error("{} is no disk of this machine; there are", .0.display())]
+    #[error("{} is not a disk on this machine; available disks", .0.display())]
     NoDisk(PathBuf),
-    #[error("this system runs from {}; start from another disk to install on this one", .0.display())]
+    #[error("the running system is on {}; boot from another disk to install to this one", .0.display())]
     Running(PathBuf),
-    #[error("{} is in use: something on it is mounted", .0.display())]
+    #[error("{} is in use: one of its partitions is mounted", .0.display())]
     InUse(PathBuf),
-    #[error("{} has sectors of {bytes} bytes; they must have 512 or 4096", path.display())]
+    #[error("{} has {bytes}-byte sectors; only 512 and 4096 are supported", path.display())]
     Sectors { path: PathBuf, bytes: u32 },
-    #[error("{} has {have_mib} MiB; at least {need_mib} are needed", path.display())]
+    #[error("{} is too small: {have_mib} MiB, at least {need_mib} MiB required", path.display())]
     Small { path: PathBuf, have_mib: u64, need_mib: u64 },
-    #[error("{} is not empty; --overwrite replaces all that is on it", .0.display())]
+    #[error("{} is not empty; use --overwrite to erase everything on it", .0.display())]
     NotEmpty(PathBuf),
     #[error("the system on {} has no {what}", disk.display())]
     Incomplete { disk: PathBuf, what: &'static str },
-    #[error("this system has no key that could be given on")]
+    #[error("this system has no cluster key to install")]
     Key(#[source] BadFile),
-    #[error("{} does not give back what was written to it", .0.display())]
+    #[error("verification failed: the data read from {} differs from what was written", .0.display())]
     Unread(PathBuf, #[source] io::Error),
     #[error("cannot {action} {}", path.display())]
     File { action: &'static str, path: PathBuf, source: io::Error },

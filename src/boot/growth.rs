@@ -26,15 +26,15 @@ const LEAST_BYTES: u64 = 64 << 20;
 pub fn partition(slots: &mut Slots, state: Partition) -> Partition {
     let mut grown = || -> Result<Option<Partition>, StartError> {
         let Some(bytes) = slots.extend_state(LEAST_BYTES)? else { return Ok(None) };
-        console::say(format_args!("the state partition gets {} MiB that were free", bytes >> 20));
+        console::say(format_args!("extending the state partition by {} MiB of free space", bytes >> 20));
         let state = slots.state().expect("it was there before");
-        slots.disk().resize_device(&state).map_err(cannot("tell the kernel"))?;
+        slots.disk().resize_device(&state).map_err(cannot("notify the kernel"))?;
         Ok(Some(state))
     };
     match grown() {
         Ok(grown) => grown.unwrap_or(state),
         Err(error) => {
-            console::say(format_args!("the state partition does not grow: {}", console::chain(&error)));
+            console::say(format_args!("cannot extend the state partition: {}", console::chain(&error)));
             state
         }
     }
@@ -51,7 +51,7 @@ const GROWTH_LIMIT: Duration = Duration::from_secs(3600);
 /// When it cannot be mounted again.
 pub fn file_system(device: &Path, words: &[Word]) -> Result<(), MountError> {
     let var = Path::new(SYSROOT).join("var");
-    let tell = |error| console::say(format_args!("/var does not fill its partition: {error}"));
+    let tell = |error| console::say(format_args!("cannot resize /var to fill its partition: {error}"));
     // The kernel counts the parts of a file system before it replays the journal, and dies if one
     // that has more by then is to grow. The second mount counts right.
     let unmounted = free_bytes(device).and_then(|free| match free < LEAST_BYTES {
@@ -67,7 +67,7 @@ pub fn file_system(device: &Path, words: &[Word]) -> Result<(), MountError> {
         }
     };
     mounts::state(device, layout::STATE_FILE_SYSTEM)?;
-    console::say(format_args!("/var grows by {} MiB", free >> 20));
+    console::say(format_args!("growing /var by {} MiB", free >> 20));
     let fill = || -> io::Result<()> {
         let bytes = File::open(device)?.seek(SeekFrom::End(0))?;
         sys::resize_ext4(&File::open(&var)?, bytes / sys::block_bytes(&var)?)

@@ -13,7 +13,7 @@ use std::{
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file could not be read or written.
-    #[error("cannot keep the machine id in {}", path.display())]
+    #[error("cannot save the machine ID to {}", path.display())]
     File {
         /// The file.
         path: PathBuf,
@@ -22,7 +22,7 @@ pub enum IdentityError {
     },
     /// The file holds something else. It is not replaced: with a new id the
     /// machine would return to its cluster as somebody without a memory.
-    #[error("{} holds {text:?}: {source}; set it right, or empty the disk for a new machine", path.display())]
+    #[error("{} contains {text:?}: {source}; correct the file, or erase the disk to create a new machine", path.display())]
     Bad {
         /// The file.
         path: PathBuf,
@@ -115,7 +115,7 @@ mod tests {
         for text in ["", "uninitialized\n", "0123", "ABCDEF0123456789ABCDEF0123456789\n"] {
             fs::write(path(folder.path()), text).unwrap();
             let error = read_or_make(folder.path(), no_random).unwrap_err().to_string();
-            assert!(error.contains(&format!("holds {text:?}: a machine id is 32")), "{error}");
+            assert!(error.contains(&format!("contains {text:?}: a machine ID must be 32")), "{error}");
             assert_eq!(fs::read_to_string(path(folder.path())).unwrap(), text);
         }
     }

@@ -146,7 +146,7 @@ impl Installation {
     ) -> Result<(), InstallError> {
         tell(&format!("copying Proa {} to {}", self.running.version, self.to.path().display()));
         self.copy()?;
-        tell("reading it back");
+        tell("verifying the copy");
         let finish = || {
             let mut slots = self.write_table()?;
             if self.is_boot_copied() {
@@ -179,8 +179,7 @@ impl Installation {
 
     fn copy(&self) -> Result<(), InstallError> {
         let missing = |what| InstallError::Incomplete { disk: self.from.disk().path().to_owned(), what };
-        let running =
-            self.from.index_of_number(self.running.slot).ok_or_else(|| missing("slot that runs"))?;
+        let running = self.from.index_of_number(self.running.slot).ok_or_else(|| missing("running slot"))?;
         let system_bytes = verity::sealed_bytes(self.from.superblock(running)?.data_blocks);
         let boot = |slots: &Slots| slots.boot_partition().ok_or_else(|| missing("boot partition"));
         let state = self.empty.state().ok_or_else(|| missing("state partition"))?;
@@ -220,11 +219,11 @@ impl Installation {
     fn write_table(&self) -> Result<Slots, InstallError> {
         let path = self.to.path();
         // By the GUIDs a machine tells the disk from the one that was copied.
-        let random = random().map_err(file("make GUIDs for", path))?;
+        let random = random().map_err(file("generate GUIDs for", path))?;
         let slots = Slots::create(self.to.clone(), &self.empty, u128::from_be_bytes(random))?;
         let incomplete = || InstallError::Incomplete { disk: path.to_owned(), what: "slots" };
         let slots = slots.ok_or_else(incomplete)?;
-        self.to.reread().map_err(file("have the kernel read the partition table of", path))?;
+        self.to.reread().map_err(file("reload the partition table of", path))?;
         Ok(slots)
     }
 
@@ -246,17 +245,17 @@ impl Installation {
         let superblock = slots.superblock(slot)?;
         let unread = |error| InstallError::Unread(self.to.path().to_owned(), error);
         if superblock.root_hash != self.running.root_hash {
-            return Err(unread(io::Error::other("another system is there")));
+            return Err(unread(io::Error::other("the root hash does not match")));
         }
         let device = self.device(slots, slots.partition(slot))?;
         let checked = mapper::number_of(&device)
             .and_then(|number| mapper::make(MAPPED, &superblock.dm_table(&number, &[])))
-            .map_err(file("have the kernel check", &device))?;
+            .map_err(file("set up dm-verity for", &device))?;
         let read = File::open(&checked).and_then(|mut slot| io::copy(&mut slot, &mut io::sink()));
         // It would be in the next one's way.
         let removed = mapper::remove(MAPPED);
         read.map_err(unread)?;
-        removed.map_err(file("let go of", &checked))
+        removed.map_err(file("release", &checked))
     }
 
     fn boot_device(&self, slots: &Slots) -> Result<PathBuf, InstallError> {

@@ -25,7 +25,7 @@ const PROBE_GAP: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum InterfaceError {
     /// No such interface.
-    #[error("there is no interface {name} (proa.interface=); there are: {others}")]
+    #[error("interface {name} (proa.interface=) does not exist; available interfaces: {others}")]
     Missing {
         /// The name that was looked for.
         name: String,
@@ -43,9 +43,7 @@ pub enum InterfaceError {
         source: io::Error,
     },
     /// Somebody has every address that was tried.
-    #[error(
-        "{tried} addresses of {network} were tried on {name} and others have them all; give a larger proa.network"
-    )]
+    #[error("all {tried} addresses tried in {network} on {name} are in use; specify a larger proa.network")]
     Full {
         /// The network.
         network: Network,
@@ -70,7 +68,7 @@ pub struct Claim {
 /// Turns the loopback interface on; the kernel gives it 127.0.0.1.
 pub fn loopback() -> Result<(), InterfaceError> {
     let up = sys::Interface::new("lo").and_then(|interface| interface.up());
-    up.map_err(|source| InterfaceError::Refused { action: "turn on", name: "lo".to_owned(), source })
+    up.map_err(|source| InterfaceError::Refused { action: "bring up", name: "lo".to_owned(), source })
 }
 
 impl Claim {
@@ -85,8 +83,8 @@ impl Claim {
             return Err(InterfaceError::Missing { name: name.to_owned(), others: interfaces() });
         }
         let interface = sys::Interface::new(name).map_err(refused("find"))?;
-        interface.up().map_err(refused("turn on"))?;
-        let mac = interface.mac().map_err(refused("read the hardware address of"))?;
+        interface.up().map_err(refused("bring up"))?;
+        let mac = interface.mac().map_err(refused("read the MAC address of"))?;
         let index = interface.index().map_err(refused("find"))?;
         let socket = sys::ArpSocket::open(index).map_err(refused("listen on"))?;
         let carrier = || fs::read_to_string(folder.join("carrier")).is_ok_and(|text| text.trim() == "1");
@@ -136,16 +134,16 @@ impl Claim {
     fn take(&self, address: Ipv4Addr, conflicts: u32) -> Result<String, InterfaceError> {
         let (mask, broadcast) = (self.network.mask(), self.network.broadcast());
         let set = self.interface.set_address(address, mask, broadcast);
-        set.map_err(|source| self.refused("give an address to", source))?;
+        set.map_err(|source| self.refused("assign an address to", source))?;
         if self.link {
             self.send(&arp::announcement(self.mac, address))?;
         }
         let doubt = match (self.link, conflicts) {
-            (false, _) => ", without a link to ask on".to_owned(),
+            (false, _) => " (no link, so address conflicts were not checked)".to_owned(),
             (true, 0) => String::new(),
-            (true, conflicts) => format!(", others have the {conflicts} tried before"),
+            (true, conflicts) => format!(" (the first {conflicts} addresses tried were in use)"),
         };
-        Ok(format!("{} has {address} of {}{doubt}", self.name, self.network))
+        Ok(format!("{} has address {address} in {}{doubt}", self.name, self.network))
     }
 
     fn send(&self, packet: &[u8]) -> Result<(), InterfaceError> {

@@ -30,7 +30,7 @@ pub fn release_of(image: &File) -> io::Result<String> {
     const MAGIC_AT: u64 = 0x202;
     const VERSION_AT: u64 = 0x20e;
     const VERSION_BASE: u64 = 0x200;
-    let not_one = || io::Error::new(io::ErrorKind::InvalidData, "no bzImage");
+    let not_one = || io::Error::new(io::ErrorKind::InvalidData, "not a bzImage");
     let mut magic = [0; 4];
     image.read_exact_at(&mut magic, MAGIC_AT)?;
     if &magic != b"HdrS" {
@@ -106,6 +106,6 @@ mod tests {
         file.write_all_at(&image, 0).unwrap();
         assert_eq!(release_of(&file).unwrap(), "6.12.9-proa-1");
         file.write_all_at(b"hdrs", 0x202).unwrap();
-        assert_eq!(release_of(&file).unwrap_err().to_string(), "no bzImage");
+        assert_eq!(release_of(&file).unwrap_err().to_string(), "not a bzImage");
     }
 }

@@ -25,7 +25,7 @@ const MOST_LOGS: usize = 4;
 /// A machine boots without it, too.
 pub fn keep(folder: &Path) -> Option<String> {
     keep_all(Path::new(PSTORE), folder).unwrap_or_else(|error| {
-        console::say(format_args!("the log of the boot before is not kept: {error}"));
+        console::say(format_args!("cannot save the previous boot's log: {error}"));
         None
     })
 }

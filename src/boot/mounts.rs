@@ -157,7 +157,7 @@ pub fn cover(file: &Path, target: &Path) -> Result<(), MountError> {
     let read_only = libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY;
     let covered = sys::mount(file, target, "", libc::MS_BIND, "")
         .and_then(|()| sys::mount(Path::new(""), target, "", read_only, ""));
-    told(covered, "mount a file over", target)
+    told(covered, "bind-mount a file over", target)
 }
 
 /// Lets people write anywhere but in `/usr`: `mkdir /data`, a file in `/etc`.
@@ -183,7 +183,7 @@ pub fn open_top() -> Result<(), MountError> {
     let again = |name: &str| {
         // With what is mounted on it and below.
         let flags = libc::MS_BIND | libc::MS_REC;
-        told(sys::mount(&slot.join(name), &top.join(name), "", flags, ""), "mount again", &slot.join(name))
+        told(sys::mount(&slot.join(name), &top.join(name), "", flags, ""), "remount", &slot.join(name))
     };
     let opened = ["usr", "var", "boot", "etc/machine-id"].into_iter().try_for_each(again);
     let opened = opened.and_then(|()| told(sys::mount(top, slot, "", libc::MS_MOVE, ""), "move", top));
@@ -209,7 +209,7 @@ pub fn switch_root() -> Result<std::convert::Infallible, MountError> {
     told(std::env::set_current_dir(root), "enter", root)?;
     empty_initramfs()?;
     told(sys::mount(Path::new("."), Path::new("/"), "", libc::MS_MOVE, ""), "move to /", root)?;
-    told(std::os::unix::fs::chroot("."), "make the root", root)?;
+    told(std::os::unix::fs::chroot("."), "change the root to", root)?;
     told(std::env::set_current_dir("/"), "enter", Path::new("/"))?;
     let path = CString::new(INIT).expect("a constant without a zero byte");
     let name = CString::new("/sbin/init").expect("a constant without a zero byte");
@@ -226,10 +226,10 @@ fn empty_initramfs() -> Result<(), MountError> {
     const RAMFS: i64 = 0x8584_58f6;
     const TMPFS: i64 = 0x0102_1994;
     let root = Path::new("/");
-    let magic = told(sys::file_system_magic(root), "look at", root)?;
+    let magic = told(sys::file_system_magic(root), "inspect", root)?;
     // Anything but memory may be somebody's disk.
     if magic == RAMFS || magic == TMPFS {
-        let device = told(fs::symlink_metadata(root), "look at", root)?.dev();
+        let device = told(fs::symlink_metadata(root), "inspect", root)?.dev();
         remove_below(root, device);
     }
     Ok(())

@@ -125,7 +125,7 @@ impl Network {
             interface.is_some_and(|interface| matches!(interface.kind, Kind::Bond { .. }))
         };
         let mut bonds = known.split_whitespace().filter(is_wanted);
-        bonds.try_for_each(|name| told(fs::write(path, format!("-{name}")), "remove a bond by", path))
+        bonds.try_for_each(|name| told(fs::write(path, format!("-{name}")), "remove a bond through", path))
     }
 }
 

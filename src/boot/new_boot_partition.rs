@@ -41,7 +41,7 @@ pub fn make(device: &Path, sector_bytes: u32) -> Result<(), InstallError> {
     let made = mkfs.stdin(Stdio::null()).output().map_err(file("start", Path::new(MKFS)))?;
     if !made.status.success() {
         let said = String::from_utf8_lossy(&made.stderr).trim().to_owned();
-        return Err(file("make a file system on", device)(io::Error::other(said)));
+        return Err(file("create a file system on", device)(io::Error::other(said)));
     }
     with_mounted(device, |folder| copy(Path::new(BOOT), folder))
 }

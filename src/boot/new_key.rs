@@ -24,7 +24,7 @@ pub fn known_key() -> Result<Option<Keys>, InstallError> {
 /// # Errors
 /// [`InstallError`]: it cannot be kept here.
 pub fn make_key() -> Result<Keys, InstallError> {
-    let random = random().map_err(file("make a key for", Path::new(BOOT)))?;
+    let random = random().map_err(file("generate a key for", Path::new(BOOT)))?;
     let keys = Keys::new(ClusterKey::from_random(random));
     new_boot_partition::keep_here(&keys)?;
     Ok(keys)

@@ -85,7 +85,7 @@ fn open_console() {
 fn add_words_of_qemu() {
     let Ok(more) = fs::read_to_string(FW_CFG) else { return };
     if let Err(error) = put_over_command_line(|line| format!("{line} {}", more.trim())) {
-        console::say(format_args!("fw_cfg opt/proa/cmdline is not read: {}", console::chain(&error)));
+        console::say(format_args!("cannot read fw_cfg opt/proa/cmdline: {}", console::chain(&error)));
     }
 }
 
@@ -94,8 +94,8 @@ fn add_words_of_qemu() {
 pub fn mend_and_tell(slots: &mut Slots) {
     let Some(damage) = slots.damage() else { return };
     match slots.mend() {
-        Ok(()) => console::say(format_args!("{damage}: mended")),
-        Err(error) => console::say(format_args!("{damage}: cannot mend it: {}", console::chain(&error))),
+        Ok(()) => console::say(format_args!("{damage}: repaired")),
+        Err(error) => console::say(format_args!("{damage}: cannot repair it: {}", console::chain(&error))),
     }
 }
 
@@ -104,7 +104,7 @@ pub fn mend_and_tell(slots: &mut Slots) {
 fn arm_watchdog(words: &[Word]) -> Option<(&'static str, &'static str)> {
     let (device, seconds) = watchdog::wanted(words)?;
     let armed = watchdog::arm(&device, seconds).inspect_err(|error| {
-        console::say(format_args!("watchdog {} is not armed: {error}", device.display()));
+        console::say(format_args!("cannot arm watchdog {}: {error}", device.display()));
     });
     armed.ok().map(|_| kernel::TAKE_OVER)
 }
@@ -126,7 +126,7 @@ fn start_one_of(slots: &mut Slots, boots: &[Boot], next_line: Option<&str>, word
             become_slot(&BootRecord { refusals: refusals.clone(), ..record }, began)
         });
         let why = console::chain(&error);
-        console::say_for_the_log(format_args!("{} does not start: {why}", slots.name(boot.index)));
+        console::say_for_the_log(format_args!("cannot boot {}: {why}", slots.name(boot.index)));
         refusals.push(Refusal { slot: slots.partition(boot.index).number, why });
         leave_slot();
     }
@@ -141,7 +141,7 @@ fn mount_slot(slots: &mut Slots, boot: &Boot) -> Result<BootRecord, StartError> 
     let superblock = slots.superblock(boot.index)?;
     let checked = mapper::number_of(&device)
         .and_then(|number| mapper::make(MAPPED, &superblock.dm_table(&number, &[])))
-        .map_err(cannot("have the kernel check the slot"))?;
+        .map_err(cannot("set up dm-verity for the slot"))?;
     mounts::slot(&checked, layout::SLOT_FILE_SYSTEM)?;
     let name = slots.name(boot.index);
     console::say(format_args!("{name} on {}: {}", device.display(), slots.flags(boot.index)));
@@ -209,5 +209,5 @@ pub fn write_record(record: &BootRecord) -> Result<(), StartError> {
     let text = serde_json::to_string(record).expect("plain data has a JSON form");
     fs::create_dir_all(RUN_FOLDER)
         .and_then(|()| fs::write(RECORD_PATH, text))
-        .map_err(cannot("write the record of this boot"))
+        .map_err(cannot("write the boot record"))
 }

@@ -44,14 +44,17 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     stage1::mend_and_tell(&mut slots);
     boot_partition::mount(&slots);
     if let Err(error) = hide_key() {
-        console::say(format_args!("the command line shows the cluster's key: {}", console::chain(&error)));
+        console::say(format_args!(
+            "cannot hide the cluster key in the kernel command line: {}",
+            console::chain(&error)
+        ));
     }
     *words = command_line();
     // The first stage did not know the words of the boot partition when it armed it.
     if watchdog::wanted(words).is_none()
         && let Err(error) = watchdog::disarm()
     {
-        console::say(format_args!("the watchdog cannot be stopped: {error}"));
+        console::say(format_args!("cannot stop the watchdog: {error}"));
     }
     review(known, words).iter().for_each(console::say);
     // What cannot be listed is asked for once more, which harms nobody.
@@ -74,7 +77,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     }
     let key_file = in_new_root(settings::value(words, "key-file"));
     if let Err(error) = cluster_key::keep(&key_file, &in_new_root("boot")) {
-        console::say_for_the_log(format_args!("the cluster's key is not taken: {}", console::chain(&error)));
+        console::say_for_the_log(format_args!("cannot install the cluster key: {}", console::chain(&error)));
     }
     let identity = identify()?;
     if let Identity::New(_) = identity {
@@ -85,12 +88,12 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
         tell_address(claim, identity);
     }
     if settings::is_on(words, "plain") {
-        console::say("what was changed outside of /var is left aside (proa.plain)");
+        console::say("ignoring local changes outside /var (proa.plain)");
     } else if let Err(error) = mounts::open_top() {
-        console::say(format_args!("only /var can be written to: {}", console::chain(&error)));
+        console::say(format_args!("only /var is writable: {}", console::chain(&error)));
     }
     tell(network.start(Path::new(SYSROOT)));
-    console::say(format_args!("ready {} ms later", began.elapsed().as_millis()));
+    console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
     Ok(mounts::switch_root()?)
 }
 
@@ -142,10 +145,10 @@ fn distinguish(slots: &mut Slots) {
     if slots.boot_partition().is_none_or(|partition| partition.guid != layout::IMAGE_BOOT_GUID) {
         return;
     }
-    let random = random().map_err(cannot("make GUIDs"));
+    let random = random().map_err(cannot("generate GUIDs"));
     let renewed = random.and_then(|random| Ok(slots.renew_guids(u128::from_be_bytes(random))?));
     if let Err(error) = renewed {
-        console::say(format_args!("the partitions keep the image's GUIDs: {}", console::chain(&error)));
+        console::say(format_args!("cannot assign new GUIDs to the partitions: {}", console::chain(&error)));
     }
 }
 
@@ -199,7 +202,7 @@ fn feed_watchdog(words: &[Word]) {
     if let Ok(Armed { seconds, is_as_wanted: false }) = running {
         let device = device.display();
         console::say(format_args!(
-            "proa.watchdog={wanted_s}: {device} cannot wait so long; it waits {seconds} s"
+            "proa.watchdog={wanted_s}: {device} does not support this timeout; using {seconds} s"
         ));
     }
     let going_down_s = going_down.map_or(watchdog::GOING_DOWN_S, |armed| armed.seconds);

@@ -30,7 +30,7 @@ use std::{
 /// Returns only when this is not process 1.
 pub fn run(arguments: &[String], known: &[&Program]) -> ExitCode {
     if std::process::id() != 1 {
-        console::say("this is process 1 of the initramfs: the kernel starts it as /init, nobody else can");
+        console::say("init can only be started by the kernel, as process 1 of the initramfs");
         return ExitCode::FAILURE;
     }
     let began = Instant::now();
@@ -59,12 +59,14 @@ fn give_up(words: &[Word]) -> ExitCode {
     };
     match settings::after_failure(words) {
         AfterFailure::Restart { after_seconds } => {
-            console::say(format_args!("restarting in {after_seconds} s (panic= on the kernel command line)"));
+            console::say(format_args!(
+                "rebooting in {after_seconds} s (set by panic= on the kernel command line)"
+            ));
             (0..after_seconds).for_each(|_| wait_a_second());
-            console::say(format_args!("cannot restart: {}", sys::restart()));
+            console::say(format_args!("cannot reboot: {}", sys::restart()));
         }
         AfterFailure::Wait => {
-            console::say("stopped, as panic=0 on the kernel command line asks");
+            console::say("not rebooting, because the kernel command line has panic=0");
             loop {
                 wait_a_second();
             }

@@ -14,7 +14,7 @@ use std::{
 };
 
 fn text(bytes: &[u8]) -> io::Result<CString> {
-    CString::new(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a zero byte in a name"))
+    CString::new(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a name contains a NUL byte"))
 }
 
 fn check(result: libc::c_int) -> io::Result<libc::c_int> {
@@ -181,7 +181,7 @@ impl Interface {
     pub fn new(name: &str) -> io::Result<Self> {
         let mut chars = [0; libc::IFNAMSIZ];
         if name.len() >= chars.len() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has over 15 characters"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the name is longer than 15 characters"));
         }
         for (place, byte) in chars.iter_mut().zip(name.bytes()) {
             *place = byte as libc::c_char;

@@ -27,7 +27,7 @@ pub struct Keys {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
     /// Nothing at all.
-    #[error("there is no key; `proa-key new` prints one")]
+    #[error("no cluster key found; create one with `proa-key generate`")]
     Empty,
     /// Something that is none.
     #[error("key {number}: {source}")]

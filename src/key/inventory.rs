@@ -60,7 +60,7 @@ impl IdentityRecord {
 
 /// A name that no identity can have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid name {0:?}: give the name of a person, in one line and without control characters")]
+#[error("invalid name {0:?}: expected a user name on one line, without control characters")]
 pub struct BadName(String);
 
 /// Checks the name of an identity.

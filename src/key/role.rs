@@ -21,7 +21,7 @@ pub enum Role {
 
 /// A text that is no role of a person or a program.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no role {0:?}; give operator, viewer or app")]
+#[error("unknown role {0:?}; expected operator, viewer or app")]
 pub struct BadRole(String);
 
 impl Role {

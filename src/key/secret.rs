@@ -20,7 +20,7 @@ pub struct ClusterKey([u8; SECRET_BYTES]);
 
 /// A text that is no key. What it was is not said: it may be one with a letter missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no cluster key: it has 32 letters and digits, as `proa-key new` prints them")]
+#[error("invalid cluster key: expected 32 letters and digits, as printed by `proa-key generate`")]
 pub struct BadKey;
 
 impl ClusterKey {

@@ -50,7 +50,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 /// # Errors
 /// No such text, no such host, or what the system says of the last address.
 pub async fn listen(address: &str) -> io::Result<TcpListener> {
-    let bad = || io::Error::new(io::ErrorKind::InvalidInput, "give HOST:PORT");
+    let bad = || io::Error::new(io::ErrorKind::InvalidInput, "expected HOST:PORT");
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let port = port.parse().map_err(|_| bad())?;

@@ -203,7 +203,7 @@ async fn ask_by_tcp<R: Record>(server: SocketAddr, query: &[u8]) -> io::Result<A
     stream.write_all(&[&length.to_be_bytes()[..], query].concat()).await?;
     let mut packet = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut packet).await?;
-    read_answer(&packet, query).ok_or_else(|| io::Error::other("the answer is to another question"))
+    read_answer(&packet, query).ok_or_else(|| io::Error::other("the response does not match the query"))
 }
 
 /// Bytes that nobody else can guess, so that nobody else can answer.

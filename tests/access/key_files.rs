@@ -9,9 +9,7 @@ use proa_test_support::etcd::proa;
 #[test]
 fn a_redirected_secret_is_its_owners_alone() {
     let folder = tempfile::tempdir().unwrap();
-    let line = "umask 022; \"$PROA\" proa-key new >key && \
-                PROA_KEY_FILE=key \"$PROA\" proa-key person --name anna >anna.key && \
-                PROA_KEY_FILE=key \"$PROA\" proa-key ca >ca.pem";
+    let line = "umask 022; \"$PROA\" proa-key generate >key && PROA_KEY_FILE=key \"$PROA\" proa-key issue --name anna >anna.key && PROA_KEY_FILE=key \"$PROA\" proa-key ca >ca.pem";
     let proa = fs::canonicalize(proa()).unwrap();
     let made = Command::new("sh").args(["-c", line]).env("PROA", proa).current_dir(&folder).output().unwrap();
     assert!(made.status.success(), "{made:?}");
@@ -35,6 +33,6 @@ fn a_file_that_would_open_nothing_is_not_made() {
         let refused = person(days);
         let said = String::from_utf8(refused.stderr).unwrap();
         assert_eq!((refused.status.code(), refused.stdout.len()), (Some(1), 0), "{days}: {said}");
-        assert!(said.contains("give a whole number of days, 1 or more"), "{days}: {said}");
+        assert!(said.contains("expected a whole number of days, at least 1"), "{days}: {said}");
     }
 }

@@ -104,7 +104,7 @@ fn who_has_a_file_gets_in_from_anywhere_and_nobody_else_does() {
                 .starts_with("Error: ")
         );
         let refused = ask(STRANGER, None, &["fleetctl", "--endpoint=http://10.99.0.1:2379", "list-machines"]);
-        assert!(refused.contains("this cluster is closed: speak TLS"), "{refused}");
+        assert!(refused.contains("client certificate required: use an https:// endpoint"), "{refused}");
         // One that does not shake hands keeps nobody from writing.
         members[1].hang();
         let both = "--endpoints=http://10.99.0.2:2379,http://10.99.0.3:2379";
@@ -157,7 +157,7 @@ fn a_running_cluster_is_closed_and_gets_another_key() {
         write_meanwhile(writes(&place, Some("writer")), || {
             set(&key, "", false);
             let refused = said(&place.ask(4, None, &far));
-            assert!(refused.contains("this cluster is closed"), "{refused}");
+            assert!(refused.contains("client certificate required"), "{refused}");
             set(&format!("{key},{next}"), &format!("{next},{key}"), true);
             set(&format!("{next},{key}"), &next, true);
         });

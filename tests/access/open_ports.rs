@@ -15,7 +15,7 @@ fn a_server_certificate_without_a_ca_for_clients_is_warned_of() {
         let _etcd = place.spawn(etcd.envs(settings).env("ETCD_DATA_DIR", place.path("data")), "etcd");
         let log = || std::fs::read_to_string(place.path("etcd.log")).unwrap();
         wait_for("the member", || log().contains("ready to serve").then_some(()));
-        assert!(log().contains("WARN the client port is open: --auto-tls"), "{}", log());
+        assert!(log().contains("WARN the client port is unauthenticated: --auto-tls"), "{}", log());
         let status = |settings: &[(&str, &str)]| {
             let mut command = place.command(1, Some("key"), &["proa-key", "status", "--json"]);
             ok(command.envs(settings.iter().copied()).output().unwrap()).contains("\"open\":true")

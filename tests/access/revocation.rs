@@ -54,7 +54,7 @@ fn identities_are_listed_and_a_revocation_that_misses_says_so() {
         let cluster = Cluster::start(1, &[]);
         let _fleetd = cluster.fleetd(1, "key");
         let issued = cluster.root(&["proa-key", "person", "--name=bob", "--endpoints=127.0.0.1:2379"]);
-        assert!(ok(issued).contains("warning: no --role given"));
+        assert!(ok(issued).contains("warning: --role not specified"));
         let [anna, vera] = ["Anna", "vera"].map(|name| cluster.place.person("key", name, "viewer", "1"));
         ok(cluster.user(&anna, &["etcdctl", "get", "a"]));
         ok(cluster.user(&vera, &["fleetctl", "list-units"]));
@@ -64,7 +64,7 @@ fn identities_are_listed_and_a_revocation_that_misses_says_so() {
 
         for (name, want) in [("anna", "\"Anna\" is NOT revoked"), ("bob.key", "\"bob\" is NOT revoked")] {
             let warned = ok(cluster.root(&["proa-key", "shut-out", name]));
-            assert!(warned.contains(want) && !warned.contains("is shut out"), "{warned}");
+            assert!(warned.contains(want) && !warned.contains("revoked all identities of"), "{warned}");
         }
         for name in ["", " ", "x\n9999999999 vera"] {
             let refused = cluster.root(&["proa-key", "shut-out", name]);

@@ -22,7 +22,8 @@ use proa_qemu::{Accel, Cluster, Fleet, Image, Machine, Outside};
 
 const MACHINES: u8 = 3;
 /// What a machine says on its way, in the order in which it does.
-const STEPS: [&str; 4] = ["looking for cluster", "founded cluster", "leads in term", "is in the cluster"];
+const STEPS: [&str; 4] =
+    ["looking for cluster", "bootstrapped cluster", "is the leader in term", "joined the cluster"];
 /// Has the journal on the console, where this program reads it.
 const TELL: &str = "systemd.journald.forward_to_console=1";
 /// Longer than any start on a busy host.

@@ -55,7 +55,7 @@ fn update(machine: &Machine, server: &Server, release: &Release, before: &str) -
     machine.reset();
     fill(machine, before);
     let mut engine = machine.start(server, &[]);
-    engine.wait_for("the transfer", |engine| engine.log().contains(" is offered"));
+    engine.wait_for("the transfer", |engine| engine.log().contains(" is available"));
     let begun = Instant::now();
     engine.wait_for("the update", |_| machine.is_updated());
     let seconds = begun.elapsed().as_secs_f64();

@@ -56,7 +56,7 @@ fn links_beside_the_binary_hide_no_other_program() {
         assert!(output.status.success());
         let told = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(
-            told.ends_with("etcdctl is another program; it stays\n") && told.lines().count() == 1,
+            told.ends_with("etcdctl is another program; not replacing it\n") && told.lines().count() == 1,
             "{told}"
         );
     }
@@ -72,7 +72,7 @@ fn a_cluster_without_its_program_is_one_clear_line() {
     let output = Command::new(&proa).arg("cluster").output().expect("the binary starts");
     assert_eq!(output.status.code(), Some(1));
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(told.contains("proa-qemu, which is not there") && told.lines().count() == 1, "{told}");
+    assert!(told.contains("proa-qemu, which is missing") && told.lines().count() == 1, "{told}");
 }
 
 #[test]

@@ -231,7 +231,7 @@ fn bash_completes_by_the_script() {
         ("etcdctl lease ",                  "grant revoke timetolive list keep-alive"),
         ("etcdctl get a --order=D",         "DESCEND"),
         ("etcdctl -w ",                     "simple json fields table protobuf"),
-        ("proa-key person --role ",         "operator viewer app"),
+        ("proa-key issue --role ",         "operator viewer app"),
         ("slotctl set b --successful ",     "yes no"),
     ];
     for (line, want) in cases {

@@ -45,14 +45,14 @@ fn fleetd_names_what_is_wrong_and_what_is_right() {
         (&["--etcd-server=x"], "fleetd: unknown flag --etcd-server; did you mean --etcd-servers?"),
         (
             &["-agent-ttl", "30"],
-            "fleetd: --agent-ttl: bad value \"30\": give a time from 2s to 1h, such as 30s",
+            "fleetd: --agent-ttl: bad value \"30\": expected a duration from 2s to 1h, such as 30s",
         ),
         (
             &["-config=/nowhere/fleet.conf"],
             "fleetd: cannot read /nowhere/fleet.conf: No such file or directory (os error 2)",
         ),
         (&[&config], "unknown file key etcd_servres"),
-        (&["--machine-id=42"], "a machine id is 32 lower-case hex digits"),
+        (&["--machine-id=42"], "a machine ID must be 32 lowercase hexadecimal digits"),
         (&[id, &listen, &units, &socket], "Address already in use"),
     ];
     for (args, want) in cases {
@@ -72,10 +72,10 @@ fn fleetctl_names_what_is_wrong_and_what_is_right() {
         (
             "--endpoint=ftp://x",
             &["list-units"],
-            "bad endpoint \"ftp://x\": give unix:///PATH, http://HOST:PORT or https://HOST:PORT",
+            "bad endpoint \"ftp://x\": expected unix:///PATH, http://HOST:PORT or https://HOST:PORT",
         ),
         (&nobody, &["list-units", "--fields=unit,x"], "valid fields are active,hash,load,machine,sub,unit"),
-        (&nobody, &["start"], "name at least one unit"),
+        (&nobody, &["start"], "specify at least one unit"),
         (&nobody, &["strat", "x"], "strat"),
         (&nobody, &["journal", "--output=x", "a"], "unknown journal output \"x\""),
     ];
@@ -98,7 +98,7 @@ fn a_machine_without_systemd_keeps_units_and_refuses_bad_ones() {
             .contains("00000001...\t10.77.0.1")
     });
     wait_until("fleetd says that there is no systemd", || {
-        machine.log().contains("systemd does not answer at")
+        machine.log().contains("systemd is not responding at")
     });
 
     bad_files_are_refused(&machine, root.path());
@@ -121,11 +121,11 @@ fn bad_files_are_refused(machine: &Machine, root: &std::path::Path) {
         (write("a.service", b"[Service]\nExecStart\n"),             "a.service: line 2: "),
         (write("b.service", b"ExecStart=/bin/true\n"),              "b.service: line 1: "),
         (write("c.service", b"[X-Fleet]\nMachineMetadata=a\n"),     "MachineMetadata \"a\" is not of the form key=value"),
-        (write("d.service", b"\n\n\xff"),                           "d.service: line 3: not UTF-8 text"),
+        (write("d.service", b"\n\n\xff"),                           "d.service: line 3: not valid UTF-8"),
         (write("e.service", b""),                                   "e.service: unit file"),
-        (write("data.volume", b"[Volume]\n"),                       "data.volume: of Quadlet's files only .container is taken"),
-        (write("f.container", b"[Service]\nRestart=always\n"),     "f.container: a .container file has a section [Container]"),
-        (root.join("none.service").display().to_string(),           "is not in the cluster, and there is no such file here"),
+        (write("data.volume", b"[Volume]\n"),                       "data.volume: .container is the only supported Quadlet file type"),
+        (write("f.container", b"[Service]\nRestart=always\n"),     "f.container: a .container file must have a [Container] section"),
+        (root.join("none.service").display().to_string(),           "is not in the cluster, and there is no local file with that name"),
         (root.join("a b.service").display().to_string(),            "invalid character ' ' in unit name"),
     ];
     for (path, want) in cases {

@@ -126,10 +126,10 @@ fn a_drained_machine_is_emptied_without_a_gap(machine: &Machine, root: &Path) {
     let output = machine.fleetctl(&["drain", "self", "--block-attempts=8"]);
     assert_eq!(output.status.code(), Some(1));
     let text = stderr(&output);
-    assert!(text.contains("is not empty after 8 looks: "), "{text}");
-    assert!(text.contains("pinned.service: every machine that would do is cordoned"), "{text}");
+    assert!(text.contains("to drain (8 attempts): "), "{text}");
+    assert!(text.contains("pinned.service: every eligible machine is cordoned"), "{text}");
     let output = machine.fleetctl(&["cordon", "0000"]);
-    assert_eq!(stderr(&output), "\"0000\" is the beginning of 2 ids; give more of its digits\n");
+    assert_eq!(stderr(&output), "machine ID prefix \"0000\" is ambiguous (2 matches); specify more digits\n");
     assert_eq!(machine.fleetctl_ok(&["uncordon", "self"]), "Uncordoned this machine\n");
     assert_eq!(machine.fleetctl_ok(&["uncordon", "00000002"]), "Uncordoned 00000002.../10.77.0.2\n");
     machine.fleetctl_ok(&["destroy", "flow"]);
@@ -171,7 +171,7 @@ fn fleetd_ends_and_units_run_on(first: &Machine, second: &Machine, diaries: &[&P
 fn the_store_ends_and_units_run_on(store: &mut Store, machine: &Machine, diaries: &[&Path]) {
     store.down();
     wait_until("fleetd says that the store is away", || {
-        machine.log().matches("units stay as they are").count() > 0
+        machine.log().matches("leaving units unchanged").count() > 0
     });
     // Longer than leases live: nothing is to be seen, so nothing can be waited for.
     thread::sleep(Duration::from_secs(6));

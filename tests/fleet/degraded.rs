@@ -22,7 +22,7 @@ fn units_avoid_a_machine_without_systemd() {
     healthy.fleetctl_ok(&["submit", file.to_str().unwrap()]);
 
     healthy.fleetctl_ok(&["start", "--block-attempts=120", "job@early.service"]);
-    assert!(machines().contains("degraded\tsystemd does not answer"), "{}", machines());
+    assert!(machines().contains("degraded\tsystemd is not responding"), "{}", machines());
     healthy.fleetctl_ok(&["start", "--block-attempts=120", "job@late.service"]);
     let listed = healthy.fleetctl_ok(&["list-units", "--no-legend", "--fields=machine"]);
     assert_eq!(listed, "00000002.../10.77.0.2\n".repeat(2));

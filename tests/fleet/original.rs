@@ -158,13 +158,14 @@ fn the_copy_of_a_machine_runs_nothing(place: &Place, store: &Store) {
     place.machine.fleetctl_ok(&["start", &place.diary("once", "")]);
     wait_until("it has started", || place.starts("once") == 1);
     let copy = Machine::copied(place.root, 2, &place.machine.id, store);
-    let said = "the machine at 10.77.0.1 has this machine's id and lives; is the disk of 10.77.0.2 a copy?";
+    let said =
+        "the running machine at 10.77.0.1 has the same ID as this one; was the disk of 10.77.0.2 cloned?";
     wait_until("the copy says what it is", || copy.log().contains(said));
     place.machine.fleetctl_ok(&["start", &place.diary("later", "")]);
     wait_until("the next unit has started", || place.starts("later") == 1);
     // After twice the time that a machine's record outlives it.
     wait_until("the copy is sure", || {
-        copy.log().contains("stays outside until it has a machine id of its own")
+        copy.log().contains("will not join the cluster until it has a unique machine ID")
     });
     assert_eq!((place.starts("once"), place.starts("later")), (1, 1), "each runs once");
     let machines = place.machine.fleetctl_ok(&["list-machines", "--no-legend", "--fields=ip"]);
@@ -323,10 +324,7 @@ fn submit_restarts_nothing(place: &Place) {
     place.diary("steady", "Nice=1\n");
     let output = place.machine.fleetctl(&["submit", "--replace", &path]);
     let text = stderr(&output);
-    assert!(
-        output.status.success() && text.contains("fleetctl start --replace gives it the new one"),
-        "{text}"
-    );
+    assert!(output.status.success() && text.contains("To update it, run fleetctl start --replace"), "{text}");
     assert!(!place.machine.fleetctl_ok(&["cat", "steady"]).contains("Nice=1"));
     assert_eq!((place.starts("steady"), place.state("steady.service").as_str()), (1, "active running"));
     place.machine.fleetctl_ok(&["start", "--replace", &path]);
@@ -350,7 +348,7 @@ fn what_cannot_run_says_why(place: &Place) {
     let second = place.diary("web", "[X-Fleet]\nConflicts=a.service b.service\n");
     place.machine.fleetctl_ok(&["start", &first]);
     let said = place.refusal(&["start", "--block-attempts=20", &second]);
-    assert!(said.contains("has a unit it conflicts with, such as b.service"), "{said}");
+    assert!(said.contains("has a conflicting unit, such as b.service"), "{said}");
     place.machine.fleetctl_ok(&["destroy", "b", "web"]);
 
     let global =

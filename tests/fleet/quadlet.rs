@@ -52,9 +52,12 @@ fn containers_run_as_services_and_survive() {
 
     fs::write(&file, text("Image")).unwrap();
     let said = refusal(&machine, &path);
-    assert!(said.contains("needs podman, and /usr/libexec/podman/quadlet is not on this machine"), "{said}");
+    assert!(
+        said.contains("require podman, but /usr/libexec/podman/quadlet is missing on this machine"),
+        "{said}"
+    );
     let output = machine.fleetctl(&["status", "web.container"]);
-    assert!(stderr(&output).contains("needs podman"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("require podman"), "{}", stderr(&output));
 
     let generator = machine.dir.join("quadlet");
     fs::write(&generator, GENERATOR).unwrap();
@@ -76,7 +79,7 @@ fn containers_run_as_services_and_survive() {
     fs::write(&file, text("Imag")).unwrap();
     let said = refusal(&machine, &path);
     assert!(
-        said.contains("podman refuses the file: unsupported key 'Imag' in group 'Container'; "),
+        said.contains("podman rejected the file: unsupported key 'Imag' in group 'Container'; "),
         "{said}"
     );
     fs::write(&file, text("Image")).unwrap();

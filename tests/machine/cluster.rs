@@ -334,5 +334,8 @@ fn a_cluster_boots_runs_a_unit_and_survives_a_machine() {
 fn a_missing_image_is_one_clear_line() {
     let dir = tempfile::tempdir().unwrap();
     let line = Image::open(dir.path()).unwrap_err().to_string();
-    assert!(line.ends_with("vmlinuz is missing; `make image` makes it") && !line.contains('\n'), "{line}");
+    assert!(
+        line.ends_with("vmlinuz is missing; run `make image` to build it") && !line.contains('\n'),
+        "{line}"
+    );
 }

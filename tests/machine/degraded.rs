@@ -170,7 +170,7 @@ fn a_machine_whose_systemd_is_stopped_takes_no_units() {
     bench.faulty().signal_systemd("STOP");
     let machines = bench.start_units("early", 3);
     assert!(!machines.contains('3'), "units placed before the fault was known: {machines}");
-    bench.expect_degraded("systemd does not answer");
+    bench.expect_degraded("systemd is not responding");
     bench.faulty().signal_systemd("CONT");
     bench.expect_recovery();
 }

@@ -60,8 +60,8 @@ fn a_machine_installs_itself_from_a_stick() {
     note("the stick's system has a shell");
     #[rustfmt::skip]
     let refusals = [
-        ("/dev/vda",              "this system runs from /dev/vda; start from another disk to install on this one"),
-        ("--cmdline 'a -- b' /dev/vdb", "--cmdline: line 1: nothing may stand behind --"),
+        ("/dev/vda",              "the running system is on /dev/vda; boot from another disk to install to this one"),
+        ("--cmdline 'a -- b' /dev/vdb", "--cmdline: line 1: parameters after -- are not allowed"),
         ("--cmdline fleet.x=1 /dev/vdb", "--cmdline: unknown key fleet.x on the kernel command line"),
     ];
     for (words, want) in refusals {
@@ -75,9 +75,9 @@ fn a_machine_installs_itself_from_a_stick() {
         (
             1,
             &[
-                "proa-install: /dev/vdz is no disk of this machine; there are",
+                "proa-install: /dev/vdz is not a disk on this machine; available disks",
                 "DISK SIZE MODEL SERIAL HOLDS",
-                "/dev/vda 1.0 GB - no0 Proa (EFI-SYSTEM, SLOT-A, SLOT-B, STATE); this system runs from it",
+                "/dev/vda 1.0 GB - no0 Proa (EFI-SYSTEM, SLOT-A, SLOT-B, STATE); this is the boot disk",
                 "/dev/vdb 3.2 GB - no1 nothing",
             ]
             .map(str::to_owned)[..]
@@ -86,15 +86,18 @@ fn a_machine_installs_itself_from_a_stick() {
     let words = "etcd.discovery=lan://alone?size=1 fleet.listen=0.0.0.0:49153";
     let others = [("mycluster?size=3", "alone?size=1"), ("/dev/nvme0n1", "/dev/vdb")];
     let installed = machine.run_all(&script(PAGE, "proa-install --cmdline", &others));
-    assert!(installed.ends_with("/dev/vdb is ready: take this system's disk out and restart"), "{installed}");
+    assert!(
+        installed.ends_with("installed Proa on /dev/vdb; remove the installation medium and reboot"),
+        "{installed}"
+    );
     let (key, _) = machine.run("cat /boot/key.txt");
-    assert!(installed.contains("made a key for your cluster") && key.len() == 39, "{installed}");
+    assert!(installed.contains("generated a cluster key") && key.len() == 39, "{installed}");
     note("installed");
     // Without this there is no shell below.
     machine.run_all(&script(PAGE, "/mnt/cmdline.txt", &[("/dev/nvme0n1p1", "/dev/vdb1")]));
     machine.run("until etcdctl put a b; do sleep 1; done; systemctl stop etcd");
     let log = "etcd --discovery='lan://x?size=3' 2>/tmp/log & until grep -o 'To join others.*' /tmp/log";
-    let want = "To join others instead, stop etcd, move /var/lib/etcd away and start it again";
+    let want = "To join another cluster instead, stop etcd, move /var/lib/etcd away and start etcd again";
     let (printed, _) = machine.run(&format!("{log}; do sleep 1; done"));
     assert!(printed.ends_with(want), "who was alone is told how to join: {printed}");
     drop(machine);
@@ -116,7 +119,10 @@ fn a_machine_installs_itself_from_a_stick() {
     assert_eq!(machine.run("cat /boot/cmdline.txt").0, format!("{words}\nproa.autologin"));
     assert_eq!(machine.run("cat /boot/key.txt").0, key, "the next one from this stick gets it, too");
     let (name, _) = machine.run("proa-key status");
-    assert!(installed.contains(&format!("the machine belongs to the closed cluster {name}")), "{installed}");
+    assert!(
+        installed.contains(&format!("authentication is enabled: the machine belongs to cluster {name}")),
+        "{installed}"
+    );
     // Nobody gave it an address: it asked for one, and serves others there.
     machine.run("until etcdctl --endpoints http://10.0.2.15:2379 put a b; do sleep 1; done");
     note("its store is on the network");
@@ -144,7 +150,7 @@ fn a_machine_installs_itself_from_a_stick() {
     let (status, _) =
         machine.run("until systemctl status locksmithd | grep 'Status: .*people'; do sleep 1; done");
     assert!(
-        status.contains("reboots are for people here: /var/lib/proa/update.conf: REBOOT_WINDOW_START"),
+        status.contains("automatic reboots are disabled: /var/lib/proa/update.conf: REBOOT_WINDOW_START"),
         "{status}"
     );
     // Its settings would keep the machine from going back by itself, not a person.
@@ -157,7 +163,7 @@ fn a_machine_installs_itself_from_a_stick() {
     // Where a system is on the disk already, the stick is still what the firmware starts.
     let mut machine = Machine::start(accel, &[&disk, &stick], &stick, &[]);
     note("the stick's system has a shell again");
-    let want = "proa-install: /dev/vda is not empty; --overwrite replaces all that is on it";
+    let want = "proa-install: /dev/vda is not empty; use --overwrite to erase everything on it";
     assert_eq!(machine.run("proa-install /dev/vda"), (want.to_owned(), 1));
 }
 
@@ -211,7 +217,7 @@ fn a_power_cut_while_var_grows_is_made_up_for() {
     let written = || fs::metadata(&disk).unwrap().blocks() * 512;
 
     let machine = Machine::power_on(accel, &[&disk], &disk, &[]);
-    machine.hear("/var grows by ");
+    machine.hear("growing /var by ");
     let (before, begun) = (written(), Instant::now());
     while written() < before + GROWN_BYTES {
         assert!(begun.elapsed() < PATIENCE, "nothing grows");
@@ -222,7 +228,7 @@ fn a_power_cut_while_var_grows_is_made_up_for() {
     let mut machine = Machine::power_on(accel, &[&disk], &disk, &[]);
     let said = machine.hear("init: ready ");
     machine.log_in();
-    assert!(said.contains("/var grows by ") && !said.contains("kernel BUG"), "{said}");
+    assert!(said.contains("growing /var by ") && !said.contains("kernel BUG"), "{said}");
     let (mib, _) = machine.run("df -m /var | awk 'END { print $2 }'");
     assert!(mib.parse::<u64>().unwrap() > 2_000_000, "/var has {mib} MiB");
 }

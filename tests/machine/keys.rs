@@ -63,7 +63,7 @@ fn no_unit_notices_that_its_cluster_gets_a_key() {
     ] {
         write_meanwhile(|| machines[0].run(PUT), || give(&machines, &keys));
         // A member that has just begun anew may have no answer yet.
-        let want = if is_open { "w\n1" } else { "this cluster is closed" };
+        let want = if is_open { "w\n1" } else { "client certificate required" };
         wait_for(want, || said(&place.ask(STRANGER, None, &far)).contains(want).then_some(()));
         assert_eq!(running(&machines), before, "a unit has noticed");
     }

@@ -153,7 +153,9 @@ fn strangers_get_nothing_from_whoever_listens() {
 /// Computers with our own store and the cluster's name, without its key and with another one.
 fn strangers_do_not_enter(place: &Place, machine: &Machine) {
     let members = machine.ask("etcdctl member list");
-    for (computer, key, why) in [(2, None, "this machine has none"), (3, Some("other"), "another key")] {
+    for (computer, key, why) in
+        [(2, None, "this machine has none"), (3, Some("other"), "a different cluster key")]
+    {
         let data = format!("--data-dir={}", text(&place.path(&format!("stranger{computer}"))));
         let _stranger = place.start(computer, key, &["etcd", "--discovery=lan://demo?size=2", &data]);
         wait_for("a stranger who is told why he is one", || {

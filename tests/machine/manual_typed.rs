@@ -80,7 +80,7 @@ const STEPS: &[Step] = &[
     Typed("docs/commands.md", "fleetctl --help", &[]),
     Typed("docs/commands.md", "jq -r", &[]),
 
-    Typed("docs/security.md", "proa-key new", &[("proa-key new", "proa-key new > key")]),
+    Typed("docs/security.md", "proa-key generate", &[("proa-key generate", "proa-key generate > key")]),
     Typed("docs/security.md", "printf KEY,open", &[("KEY", "$(cat key)")]),
     Typed("docs/security.md", "printf KEY |", &[("KEY", "$(cat key)")]),
     Given(READY),
@@ -97,7 +97,7 @@ const STEPS: &[Step] = &[
     Typed("docs/repair.md", "df -h", &[]),
     // Who types them is asked for the passwords.
     Typed("docs/security.md", "etcdctl user add root", &[("add root\n", "add root:secret\n"), ("add anna\n", "add anna:secret\n")]),
-    Given("etcdctl --user root:secret auth disable; proa-key new > new"),
+    Given("etcdctl --user root:secret auth disable; proa-key generate > new"),
     Typed("docs/security.md", "printf OLD,NEW", &[("OLD", "$(cat key)"), ("NEW", "$(cat new)")]),
     Given(READY),
     // Of three machines that restore a snapshot, two never come.

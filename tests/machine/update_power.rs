@@ -205,7 +205,7 @@ impl Field {
         };
         let started = slots_said(&console).first().map(|(slot, _)| *slot);
         assert_eq!(started, Some(letter), "cut {number}:\n{console}");
-        assert!(!console.contains("does not start"), "cut {number}:\n{console}");
+        assert!(!console.contains("cannot boot"), "cut {number}:\n{console}");
     }
 
     /// The letter of the slot that boots next; all of it is as its hash tree says.

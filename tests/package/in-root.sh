@@ -45,7 +45,7 @@ user proa cluster --help | grep '^Usage: proa cluster ' >/dev/null
 [ -z "$(find /etc/systemd -name 'proa-*')" ]
 
 says 'apt install qemu-system-x86' user proa cluster
-says 'proa: --machines 12: give 1 to 9' user proa cluster --machines 12
+says 'proa: --machines 12: expected 1 to 9' user proa cluster --machines 12
 says 'proa: no unit file at my.service' user proa cluster --unit my.service
 says 'vmlinuz is missing' user proa cluster --image /tmp
 

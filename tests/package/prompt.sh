@@ -10,7 +10,7 @@ cluster() {
     : >"$notes/shown"
     script --quiet --return --flush --command "bash -e '$1'" "$notes/shown" <"$notes/keys" >/dev/null &
     exec 3>"$notes/keys"
-    until grep --quiet 'Or here, in your own shell' "$notes/shown"; do
+    until grep --quiet 'This shell is also set up' "$notes/shown"; do
         kill -0 $!
         sleep 1
     done

@@ -217,7 +217,7 @@ fn a_key_for_tokens_that_cannot_be_used_is_said_in_a_line() {
     let missing = run("jwt,sign-method=RS256,priv-key=/nowhere");
     assert!(missing.contains("--auth-token: priv-key=/nowhere: No such file"), "{missing}");
     let unknown = run("jwt,sign-method=XS1,priv-key=/nowhere");
-    assert!(unknown.contains("sign-method=XS1: give one of HS256 "), "{unknown}");
+    assert!(unknown.contains("sign-method=XS1: expected one of HS256 "), "{unknown}");
     assert!(!folder.path().join("d").exists(), "nothing is begun");
 }
 

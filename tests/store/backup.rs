@@ -88,7 +88,7 @@ fn a_backup_starts_as_what_was_copied() {
     // A slash at the end is what completion of file names leaves.
     let running = folder.path().join("running/");
     let refused = backup(&data_dir, &running, &["--with-v3"]).unwrap_err();
-    assert!(refused.contains("runs; stop it first"), "{refused}");
+    assert!(refused.contains("is running; stop it first"), "{refused}");
     assert!(!running.exists() && !folder.path().join("running.part").exists());
     ok("2", &url, "set /v2/a answered");
     backup(&data_dir, &running, &[]).unwrap();
@@ -108,7 +108,7 @@ fn a_backup_starts_as_what_was_copied() {
     let mut plain = Member::new(folder.path(), "stopped", &peer, &format!("stopped={peer}"), &[]);
     plain.start();
     wait_for("the end of a member without an address", || plain.ended());
-    assert!(plain.stderr().contains("start it with --force-new-cluster"), "{}", plain.stderr());
+    assert!(plain.stderr().contains("start it once with --force-new-cluster"), "{}", plain.stderr());
     drop(plain);
 
     let with_v2 = start(folder.path(), "running", &["--force-new-cluster"]);
@@ -136,7 +136,11 @@ fn a_backup_starts_as_what_was_copied() {
     alone.kill();
     alone.start();
     wait_for("the end of who would drop another", || alone.ended());
-    assert!(alone.stderr().contains("others have joined since; leave the flag out"), "{}", alone.stderr());
+    assert!(
+        alone.stderr().contains("other members have joined since; remove the flag"),
+        "{}",
+        alone.stderr()
+    );
     alone.kill();
     alone.add_flags(&["--force-new-cluster=false"]);
     start_serving(&mut alone);
@@ -165,12 +169,12 @@ fn what_cannot_be_copied_is_named_and_leaves_nothing() {
     let rows = [
         ("no folder",         "none", "new",   "",                   "cannot read"),
         ("a file",            "file", "new",   "",                   "cannot read"),
-        ("one of Go's etcd",  "go",   "new",   "",                   "is no data dir of Proa's etcd"),
+        ("one of Go's etcd",  "go",   "new",   "",                   "is not a Proa data directory"),
         ("not empty",         "m",    "full",  "",                   "is not empty"),
         ("a file in the way", "m",    "file",  "",                   "is not empty"),
-        ("itself",            "m",    "m",     "",                   "which is not to be changed"),
-        ("inside",            "m",    "m/x/y", "",                   "which is not to be changed"),
-        ("a part of itself",  "n.part", "n",   "",                   "which is not to be changed"),
+        ("itself",            "m",    "m",     "",                   "which must not be modified"),
+        ("inside",            "m",    "m/x/y", "",                   "which must not be modified"),
+        ("a part of itself",  "n.part", "n",   "",                   "which must not be modified"),
         ("an argument",       "m",    "new",   "x",                  "No arguments accepted"),
         ("an unknown flag",   "m",    "new",   "--with-v4",          "unknown flag: --with-v4"),
     ];
@@ -182,7 +186,7 @@ fn what_cannot_be_copied_is_named_and_leaves_nothing() {
     }
     let missing = etcdctl("2", &["backup", "--data-dir", "x"]);
     assert_eq!(missing.status.code(), Some(1));
-    assert_eq!(String::from_utf8(missing.stderr).unwrap(), "backup: needs --backup-dir=FOLDER\n");
+    assert_eq!(String::from_utf8(missing.stderr).unwrap(), "backup: --backup-dir=DIR is required\n");
 
     // Where nobody lives there is nothing to go on with.
     let peer = free_url();
@@ -190,5 +194,5 @@ fn what_cannot_be_copied_is_named_and_leaves_nothing() {
     let mut nobody = Member::new(folder.path(), "nobody", &peer, &format!("nobody={peer}"), &flags);
     nobody.start();
     wait_for("the end of who has nothing", || nobody.ended());
-    assert!(nobody.stderr().contains("holds no member"), "{}", nobody.stderr());
+    assert!(nobody.stderr().contains("contains no member"), "{}", nobody.stderr());
 }

@@ -42,17 +42,17 @@ fn bad_flags_are_named() {
     let data = folder.path().join("data");
     #[rustfmt::skip]
     let rows = [
-        ("--nonsense=1",               "etcd: unknown flag --nonsense; etcd --help lists what there is\n"),
-        ("--heartbeat-interval=soon",  "etcd: --heartbeat-interval: bad value \"soon\": give a whole number from 1 up\n"),
-        ("--cert-file=/x",             "etcd: --cert-file: needs --key-file too\n"),
-        ("--ca-file=/x",               "etcd: --ca-file: bad value \"/x\": not supported, leave it out\n"),
+        ("--nonsense=1",               "etcd: unknown flag --nonsense; run 'etcd --help' for usage\n"),
+        ("--heartbeat-interval=soon",  "etcd: --heartbeat-interval: bad value \"soon\": expected a positive integer\n"),
+        ("--cert-file=/x",             "etcd: --cert-file requires --key-file\n"),
+        ("--ca-file=/x",               "etcd: --ca-file: bad value \"/x\": not supported; remove this setting\n"),
         ("--election-timeout=100",     "etcd: --election-timeout[100ms] should be at least as 5 times as --heartbeat-interval[100ms]\n"),
-        ("--discovery=lan://x?size=0", "etcd: --discovery: bad value \"lan://x?size=0\": give lan://NAME?size=N with N from 1 to 9\n"),
-        ("--initial-cluster=o=http://127.0.0.1:1", "etcd: --initial-cluster: no member is named \"default\", which is --name; add default=URL\n"),
-        ("--listen-client-urls=unix://", "etcd: --listen-client-urls: bad value \"unix://\": give unix://PATH or unix://HOST:PORT, without space, ?, # or %, and no @ in HOST\n"),
+        ("--discovery=lan://x?size=0", "etcd: --discovery: bad value \"lan://x?size=0\": expected lan://NAME?size=N with N from 1 to 9\n"),
+        ("--initial-cluster=o=http://127.0.0.1:1", "etcd: --initial-cluster does not include this member's --name default; add default=URL\n"),
+        ("--listen-client-urls=unix://", "etcd: --listen-client-urls: bad value \"unix://\": expected unix://PATH or unix://HOST:PORT, without spaces, ?, # or %, and without @ in HOST\n"),
         ("--listen-client-urls=unix:///nowhere/x", "etcd: listen unix /nowhere/x: bind: no such file or directory\n"),
-        ("--listen-client-urls=http://127.0.0.1:1/x", "etcd: --listen-client-urls: bad value \"http://127.0.0.1:1/x\": give http://HOST:PORT or https://HOST:PORT\n"),
-        ("word",                       "etcd: unexpected argument \"word\"; etcd takes only flags\n"),
+        ("--listen-client-urls=http://127.0.0.1:1/x", "etcd: --listen-client-urls: bad value \"http://127.0.0.1:1/x\": expected http://HOST:PORT or https://HOST:PORT\n"),
+        ("word",                       "etcd: unexpected argument \"word\"; etcd accepts only flags\n"),
     ];
     for (flag, want) in rows {
         assert_eq!(refused(&data, &[flag]), want, "{flag}");

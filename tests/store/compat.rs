@@ -279,8 +279,8 @@ fn our_etcdctl_refuses_as_etcds_does() {
         ("get a --foo",             1,   "Error: unknown flag: --foo\n"),
         ("get a --order=FOO",       4,   "Error: bad sort order FOO\n"),
         ("get a --prefix --from-key", 128, "Error: `--prefix` and `--from-key` cannot be set at the same time, choose one\n"),
-        ("get a --endpoints=ftp://x:1", 128, "Error: bad endpoint \"ftp://x:1\": give http://HOST:PORT, https://HOST:PORT or unix://SOCKET\n"),
-        ("lease grant x",           128, "Error: bad TTL \"x\": give a number of seconds\n"),
+        ("get a --endpoints=ftp://x:1", 128, "Error: bad endpoint \"ftp://x:1\": expected http://HOST:PORT, https://HOST:PORT or unix://SOCKET\n"),
+        ("lease grant x",           128, "Error: bad TTL \"x\": expected a number of seconds\n"),
     ];
     for (line, code, want) in rows {
         assert_eq!(run(line), (Some(code), want.to_owned()), "{line}");
@@ -307,9 +307,9 @@ fn a_member_that_meets_the_original_says_how_a_cluster_moves() {
     let _original = Running::start(original);
     let told = |begin: &str| {
         let log = member.stderr();
-        let line = log.lines().find(|line| line.contains(begin) && line.contains("original etcd"));
+        let line = log.lines().find(|line| line.contains(begin) && line.contains("upstream etcd"));
         line.filter(|line| line.contains("snapshot")).map(str::to_owned)
     };
-    wait_for("a word about whom it dials", || told("no connection to member"));
-    wait_for("a word about who dials it", || told("refused a member at"));
+    wait_for("a word about whom it dials", || told("cannot connect to member"));
+    wait_for("a word about who dials it", || told("rejected a peer at"));
 }

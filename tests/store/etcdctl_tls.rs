@@ -55,7 +55,10 @@ fn the_v2_commands_speak_tls() {
     let (status, error) = v2(&url, &flags[1..], &["get", "k"]);
     assert!(status != Some(0) && error.contains("certificate"), "{error}");
     let (status, error) = v2(&url, &flags[1..2], &["get", "k"]);
-    assert_eq!((status, error.as_str()), (Some(1), "--cert-file and --key-file: give both or neither\n"));
+    assert_eq!(
+        (status, error.as_str()),
+        (Some(1), "--cert-file and --key-file must be specified together\n")
+    );
 }
 
 #[test]

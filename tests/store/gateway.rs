@@ -163,7 +163,7 @@ fn what_a_stream_cannot_read_is_said_on_it() {
     let answer = ask(url, "POST", "/v3/lease/keepalive", &[], r#"{"ID":1} {"ID":"#);
     let lines: Vec<&str> = answer.body.lines().collect();
     assert!(lines[0].contains("\"result\""), "{answer:?}");
-    assert!(lines[1].contains("the request ends in the middle of an object"), "{answer:?}");
+    assert!(lines[1].contains("the request body ends in the middle of a JSON object"), "{answer:?}");
     let large = format!(r#"{{"key":"{}"}}"#, "A".repeat(5 << 20));
     assert_eq!(post(url, "/v3/kv/put", &large).status, 429);
 }

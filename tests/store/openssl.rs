@@ -201,7 +201,7 @@ fn keys_on_every_usual_curve_are_for_cas_members_and_clients() {
 
 #[test]
 fn what_is_not_taken_is_told_with_what_would_be_right() {
-    let right = "take P-256, P-384, P-521, Ed25519, or RSA with 2048 to 4096 bits";
+    let right = "use P-256, P-384, P-521, Ed25519, or RSA with 2048 to 4096 bits";
     let pki = Pki::new(P256);
     pki.sign("server", P256, HOSTS);
     pki.sign("small", SMALL, Some("extendedKeyUsage = clientAuth\n"));
@@ -241,5 +241,5 @@ fn what_is_not_taken_is_told_with_what_would_be_right() {
         .output()
         .unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("of version 1 and names no host; `openssl x509 -req -extfile FILE`"), "{error}");
+    assert!(error.contains("version 1 and contains no host name; create a version 3 certificate with `openssl x509 -req -extfile FILE`"), "{error}");
 }

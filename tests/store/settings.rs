@@ -110,7 +110,7 @@ fn files_of_every_version_and_form_start_a_member() {
         assert_eq!(place.up(&mut member), "m1", "{name}");
     }
     assert!(
-        place.said().contains("etcd.yml, line 1: unknown key nobody-knows-this is passed over"),
+        place.said().contains("etcd.yml, line 1: ignoring unknown key nobody-knows-this"),
         "{}",
         place.said()
     );
@@ -138,10 +138,15 @@ fn a_file_has_the_last_word_and_what_it_passes_over_is_named() {
     assert!(place.path("of-the-file/identity").exists() && !place.path("of-the-unit").exists());
     let said = place.said();
     assert!(
-        said.contains("etcd.yml has the last word; passed over: --name, ETCD_NAME, ETCD_DATA_DIR, ETCD_HEARTBEAT_INTERVAL\n"),
+        said.contains(
+            "etcd.yml takes precedence; ignoring --name, ETCD_NAME, ETCD_DATA_DIR, ETCD_HEARTBEAT_INTERVAL\n"
+        ),
         "{said}"
     );
-    assert!(said.contains("beside etcd.yml, these count: --initial-cluster-token\n"), "{said}");
+    assert!(
+        said.contains("in addition to etcd.yml, these settings apply: --initial-cluster-token\n"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -159,8 +164,7 @@ fn variables_that_do_not_fit_a_file_are_left_out() {
     let mut member = place.start(&file, &[data[0], ("ETCD_CERT_FILE", "/left/over.crt")]);
     place.up(&mut member);
     assert!(place.has("a"), "the data are where they were");
-    let want =
-        "--cert-file: needs --key-file too. So no ETCD_ variable counts beside the file of --config-file\n";
+    let want = "--cert-file requires --key-file. Ignoring all ETCD_ variables and using only --config-file\n";
     assert!(place.said().contains(want), "{}", place.said());
 }
 
@@ -189,7 +193,10 @@ fn a_log_on_a_disk_of_its_own_is_never_begun_anew() {
     fs::create_dir_all(place.path("other")).unwrap();
     fs::rename(&from, &to).unwrap();
     let refusal = place.refused(&plain);
-    assert!(refusal.contains("mount the disk that has it, or give its folder by --wal-dir"), "{refusal}");
+    assert!(
+        refusal.contains("mount the disk that holds the log, or specify its directory with --wal-dir"),
+        "{refusal}"
+    );
     let mut member = place.start(&other, &[]);
     place.up(&mut member);
     assert!(place.has("a"));
@@ -197,7 +204,7 @@ fn a_log_on_a_disk_of_its_own_is_never_begun_anew() {
 
     // Another data dir does not get this log.
     let refusal = place.refused(&place.flags("empty", &[&wal("other")]));
-    assert!(refusal.contains("is the log of a member that has another data dir"), "{refusal}");
+    assert!(refusal.contains("contains the log of a member with a different data directory"), "{refusal}");
 
     // etcd's default place, and none.
     for (name, flag) in [("d1", wal("d1/member/wal")), ("d2", "--wal-dir=".to_owned())] {
@@ -258,7 +265,7 @@ fn a_host_may_have_two_names() {
     let other =
         format!("--initial-cluster=default=http://127.0.0.1:{}", free_url().rsplit(':').next().unwrap());
     let refusal = place.refused(&place.flags("new", &[&flags[0], &other]));
-    assert!(refusal.ends_with("make them equal"), "{refusal}");
+    assert!(refusal.ends_with("they must match"), "{refusal}");
 }
 
 #[test]
@@ -284,7 +291,10 @@ fn log_lines_go_where_they_are_wanted() {
     }
     let said = fs::read_to_string(&log).unwrap();
     assert_eq!(
-        said.matches("--unsafe-no-fsync has no effect: what is acknowledged is on the disk").count(),
+        said.matches(
+            "--unsafe-no-fsync has no effect: writes are always synced before they are acknowledged"
+        )
+        .count(),
         1,
         "{said}"
     );

@@ -209,14 +209,14 @@ fn a_member_is_set_up_by_its_file() {
     let path = file.display();
     #[rustfmt::skip]
     let rows = [
-        ("name: a\nnonsense\n",             format!("etcd: {path}, line 2: give KEY: VALUE\n")),
-        ("heartbeat-interval: soon\n",      format!("etcd: {path}, line 1: heartbeat-interval: bad value \"soon\": give a whole number from 1 up\n")),
+        ("name: a\nnonsense\n",             format!("etcd: {path}, line 2: expected KEY: VALUE\n")),
+        ("heartbeat-interval: soon\n",      format!("etcd: {path}, line 1: heartbeat-interval: bad value \"soon\": expected a positive integer\n")),
     ];
     for (text, want) in rows {
         assert_eq!(refused(text, &[]), want, "{text}");
     }
     // What the file does not say, flags may.
-    let want = "etcd: --heartbeat-interval: bad value \"0\": give a whole number from 1 up\n";
+    let want = "etcd: --heartbeat-interval: bad value \"0\": expected a positive integer\n";
     assert_eq!(refused("name: a\n", &["--heartbeat-interval=0".to_owned()]), want);
 }
 

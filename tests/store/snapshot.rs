@@ -255,8 +255,8 @@ fn bad_snapshots_are_refused_and_leave_nothing() {
     let rows = [
         ("changed.db", "to",   "",                  "expected sha256"),
         ("bare.db",    "to",   "",                  "snapshot missing hash but --skip-hash-check=false"),
-        ("cut.db",     "to",   "--skip-hash-check", "the file ends before it"),
-        ("text.db",    "to",   "--skip-hash-check", "the file is no bbolt database"),
+        ("cut.db",     "to",   "--skip-hash-check", "it is beyond the end of the file"),
+        ("text.db",    "to",   "--skip-hash-check", "the file is not a bbolt database"),
         ("missing.db", "to",   "",                  "No such file"),
         ("good.db",    "full", "",                  "not empty or could not be read"),
         ("good.db",    "to",   "--name=other",      "couldn't find local name"),

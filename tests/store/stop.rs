@@ -93,7 +93,7 @@ fn who_comes_while_a_member_ends_is_answered() {
         let member = &mut cluster.members[stop % 3];
         terminate(member);
         wait_for("the stop", || member.ended());
-        assert!(!member.stderr().contains("have not ended"), "stop {stop}: {}", member.stderr());
+        assert!(!member.stderr().contains("shutting down with"), "stop {stop}: {}", member.stderr());
         member.kill();
         member.start();
         cluster.wait_ready();
@@ -150,7 +150,7 @@ fn watches_go_on_at_another_member_and_hold_up_no_stop() {
         let ended = wait_for("the stop", || cluster.members[number].ended());
         assert!(ended.success(), "{ended}");
         // The time that clients have would be over by then.
-        assert!(!cluster.members[number].stderr().contains("have not ended"), "{:?}", begun.elapsed());
+        assert!(!cluster.members[number].stderr().contains("shutting down with"), "{:?}", begun.elapsed());
         put(&endpoints[(number + 1) % 3..=(number + 1) % 3]);
         written += 3;
         wait_for("the event elsewhere", || (seen.load(Ordering::Relaxed) == written).then_some(()));

@@ -102,7 +102,7 @@ fn a_member_takes_the_place_of_etcd_and_gives_it_back() {
             let mut early = member(folder.path());
             early.start();
             wait_for("a refusal while etcd runs", || early.ended());
-            assert!(early.stderr().contains("etcd runs on"), "{}", early.stderr());
+            assert!(early.stderr().contains("etcd is running on"), "{}", early.stderr());
         }
         original.end(signal);
         let kept = files(&ours.data_dir.join("member"));
@@ -114,7 +114,7 @@ fn a_member_takes_the_place_of_etcd_and_gives_it_back() {
         ok("3", &url, "del last");
         ok("2", &url, "rm /v2/last");
         assert_eq!(state(&url), before, "{case}: {}", ours.stderr());
-        assert!(ours.stderr().contains("took over the data of etcd"), "{}", ours.stderr());
+        assert!(ours.stderr().contains("migrated the etcd data"), "{}", ours.stderr());
         ours.kill();
         ours.start();
         assert_eq!(ok("3", &url, "get counter --print-value-only"), "3\n", "{case}: a second start");

@@ -116,7 +116,8 @@ pub fn certificate(file: &Path) -> Vec<String> {
 }
 
 pub fn is_refused(answer: &str) -> bool {
-    let words = [EtcdError::PermissionDenied.text(), "Insufficient credentials", "this cluster is closed"];
+    let words =
+        [EtcdError::PermissionDenied.text(), "Insufficient credentials", "client certificate required"];
     let statuses = ["000", "401", "403"];
     statuses.iter().any(|status| answer.starts_with(status)) || words.iter().any(|text| answer.contains(text))
 }

@@ -39,19 +39,19 @@ fn what_failed_here_is_tried_again_when_machine_and_store_forget_it() {
     let endpoint = store.endpoints().join(",");
     let start = || start(&machine, &server, &bus, &[&format!("--endpoints={endpoint}")]);
     let assert_refused = |why: &str| {
-        let want = format!("update_engine_client: version 2.0.0 is not installed again: {why}\n");
+        let want = format!("update_engine_client: not reinstalling version 2.0.0: {why}\n");
         let (done, _, error) = client(&bus, &["-update"]);
         assert_eq!((done, error), (false, want));
     };
     let engine = start();
-    assert_refused("it failed here: it hung; update_engine_client -reset_status forgets that");
+    assert_refused("it failed on this machine: it hung; to retry, run update_engine_client -reset_status");
     assert_eq!(client(&bus, &["-reset_status"]), (true, String::new(), String::new()));
     assert_eq!(client(&bus, &["-last_failure"]).1, "no release has failed on this machine\n");
 
     // For good; and the others were told.
     drop(engine);
     let _engine = start();
-    assert_refused("it failed on machine m: it hung; locksmithctl clear 2.0.0 forgets that");
+    assert_refused("it failed on machine m: it hung; to retry, run locksmithctl clear 2.0.0");
     let clear = ["locksmithctl", "--endpoint", &endpoint, "clear", "2.0.0"];
     assert!(Command::new(proa()).args(clear).env_clear().status().unwrap().success());
     let (done, _, error) = client(&bus, &["-update"]);
@@ -106,7 +106,7 @@ fn what_failed_is_offered_and_taken_again_after_the_commands_of_the_manual() {
     typed::run(folder.path(), for_all, &environment);
     // Until the machine itself is told, it does not try, and halts nobody by that.
     let (done, _, error) = client(&bus, &["-update"]);
-    assert!(!done && error.contains("version 0.1.1 is not installed again: it failed here"), "{error}");
+    assert!(!done && error.contains("not reinstalling version 0.1.1: it failed on this machine"), "{error}");
     assert_eq!(group(), "stable\topen\tstable\t0.1.1\t0\t-\n");
     typed::run(folder.path(), on_the_machine, &environment);
     let (done, _, error) = client(&bus, &["-update"]);

@@ -62,7 +62,7 @@ fn releases_that_may_not_be_installed_are_refused() {
     let same = of(&Wish { version: "1.0.0", ..Wish::default() });
     field.offering("replayed", same, "is not newer than 1.0.0");
     let other = of(&Wish { app: "{e96281a6-d1af-4bde-9a0a-97b76e56dc57}", ..Wish::default() });
-    field.offering("wrong app", other, "the release is for the application");
+    field.offering("wrong app", other, "the release is for application");
     let mut unsigned = field.good.clone();
     unsigned.metadata = b"{}".to_vec();
     field.offering("no metadata", unsigned, "bad envelope");
@@ -81,11 +81,11 @@ fn a_wish_to_go_back_lets_no_other_release_in_and_no_later_one() {
         assert_eq!((done, error), (false, format!("update_engine_client: {why}\n")), "{flag}");
         assert!(!field.machine.is_updated() && !field.machine.flags()[1].bootable(), "{flag}");
     };
-    assert_refused("-update_to=0.8.0", "version 0.9.0 was offered, and 0.8.0 was asked for");
-    assert_refused("-update", "version 0.9.0 is not newer than 1.0.0, which runs");
+    assert_refused("-update_to=0.8.0", "version 0.9.0 was offered instead of the requested version 0.8.0");
+    assert_refused("-update", "version 0.9.0 is not newer than the running version 1.0.0");
     assert!(client(&bus, &["-update_to=0.9.0"]).0);
     assert!(client(&bus, &["-reset_status"]).0);
-    assert_refused("-update", "version 0.9.0 is not newer than 1.0.0, which runs");
+    assert_refused("-update", "version 0.9.0 is not newer than the running version 1.0.0");
 }
 
 #[test]
@@ -135,14 +135,14 @@ fn payloads_that_are_not_the_signed_one_are_refused() {
         let range = format!("Content-Range: bytes {from}-{to}/{}\r\n", good.payload.len());
         respond(stream, "206 Partial Content", &range, &good.payload[from as usize..end as usize]);
     });
-    field.assert_refused("truncated", &truncated, " ended after ");
+    field.assert_refused("truncated", &truncated, " was truncated after ");
     let oversized = serve(|got, good, stream| {
         let (from, to) = got.range.unwrap();
         let range = format!("Content-Range: bytes {from}-{to}/{}\r\n", good.payload.len());
         let body = [&good.payload[from as usize..], &[0; 100]].concat();
         respond(stream, "206 Partial Content", &range, &body);
     });
-    field.assert_refused("oversized, announced", &oversized, " sends more than ");
+    field.assert_refused("oversized, announced", &oversized, " is larger than ");
     let endless = serve(|got, good, stream| {
         let (from, to) = got.range.unwrap();
         let range = format!("Content-Range: bytes {from}-{to}/{}\r\n", good.payload.len());
@@ -153,7 +153,7 @@ fn payloads_that_are_not_the_signed_one_are_refused() {
     field.assert_refused("oversized, not announced", &endless, "more than");
     let elsewhere =
         serve(|_, _, stream| respond(stream, "302 Found", "Location: http://127.0.0.1:1/x\r\n", b""));
-    field.assert_refused("redirected payload", &elsewhere, "redirects are refused");
+    field.assert_refused("redirected payload", &elsewhere, "redirects are not followed");
     let dripping = serve(|got, good, stream| {
         let (from, to) = got.range.unwrap();
         let length = to + 1 - from;
@@ -169,12 +169,12 @@ fn payloads_that_are_not_the_signed_one_are_refused() {
             std::thread::sleep(Duration::from_millis(50));
         }
     });
-    field.assert_refused("slow drip", &dripping, "sends too slowly");
+    field.assert_refused("slow drip", &dripping, "is sending too slowly");
     let wrong_part = serve(|got, good, stream| {
         let shifted = Got { range: got.range.map(|(from, to)| (from + 1, to)), ..clone(got) };
         payload_part(stream, &shifted, &good.payload);
     });
-    field.assert_refused("another part", &wrong_part, "was asked for");
+    field.assert_refused("another part", &wrong_part, "instead of the requested");
 }
 
 fn clone(got: &Got) -> Got {
@@ -189,7 +189,7 @@ fn answers_that_are_none_are_refused() {
         <response protocol=\"3.0\"><app appid=\"x\">&b;</app></response>";
     let deep = format!("<response protocol=\"3.0\">{}</response>", "<a>".repeat(5000));
     let many = format!("<response protocol=\"3.0\">{}</response>", "<a/>".repeat(5000));
-    let words = "the update server's answer: ";
+    let words = "invalid response from the update server: ";
     for (name, body) in [
         ("entities", laughs.to_owned()),
         ("depth", deep),
@@ -199,11 +199,11 @@ fn answers_that_are_none_are_refused() {
     ] {
         field.assert_refused(name, &serve(body), words);
     }
-    field.assert_refused("a long answer", &serve("x".repeat(100_000)), "sends more than 65536 bytes");
+    field.assert_refused("a long answer", &serve("x".repeat(100_000)), "is larger than 65536 bytes");
     let elsewhere = Server::start(|_, stream| {
         respond(stream, "307 Temporary Redirect", "Location: http://127.0.0.1:1/\r\n", b"")
     });
-    field.assert_refused("redirected question", &elsewhere, "redirects are refused");
+    field.assert_refused("redirected question", &elsewhere, "redirects are not followed");
     let failing = Server::start(|_, stream| respond(stream, "500 Internal Server Error", "", b""));
     field.assert_refused("a server in trouble", &failing, "answered 500");
 }

@@ -135,7 +135,9 @@ fn outsiders_get_updates_and_change_nothing_while_released_machines_count() {
         assert!(setup.post(MACHINE, ID, "1.0.0", CHECK).contains(OFFER));
         outsiders_change_nothing();
         assert!(
-            setup.post(OUTSIDER, "laptop", "1.0.0", CHECK).contains("a machine of the cluster goes first")
+            setup
+                .post(OUTSIDER, "laptop", "1.0.0", CHECK)
+                .contains("waiting for a machine of the cluster to update first")
         );
         // A proxy on the machine does not make its clients that machine.
         let failure = request(PROA_APP, ID, "1.0.0", "", FAILED);

@@ -66,11 +66,14 @@ fn without_a_server_nobody_is_asked_and_a_person_hears_what_to_set() {
     for server in ["--server=", "--server=disabled"] {
         // Were it asked for by the clock, there would be a warning at each.
         let mut engine = world.start(&[server, "--poll-interval=100ms"]);
-        assert!(engine.log().contains("asks nobody: no update server is set"), "{}", engine.log());
+        assert!(
+            engine.log().contains("update checks are disabled: no update server is configured"),
+            "{}",
+            engine.log()
+        );
         world.assert_told(
             &engine,
-            "no update server is set: give SERVER=URL in /var/lib/proa/update.conf and restart update-engine and \
-             locksmithd, or update.server=URL on the kernel command line",
+            "no update server is configured: set SERVER=URL in /var/lib/proa/update.conf and restart update-engine and locksmithd, or set update.server=URL on the kernel command line",
         );
         engine.wait_for("one warning", |engine| engine.log().matches("WARN no update server").count() == 1);
     }
@@ -96,8 +99,7 @@ fn a_group_that_the_server_does_not_know_is_named() {
     assert!(engine.log().contains("for group stabel"), "{}", engine.log());
     world.assert_told(
         &engine,
-        "the update server says error-unknownApplicationOrGroup: it has no group \"stabel\"; GROUP= in \
-         update.conf or update.group= on the kernel command line names another",
+        "update server error: error-unknownApplicationOrGroup: group \"stabel\" does not exist; select another with GROUP= in update.conf or update.group= on the kernel command line",
     );
     world.assert_untouched();
 }
@@ -158,8 +160,7 @@ fn a_clock_that_was_ahead_once_is_forgotten_when_a_person_says_so() {
     let engine = world.start(&[]);
     world.assert_told(
         &engine,
-        "the release expired on 2049-03-22 04:26:40 and it is 2052-05-22 14:13:20, UTC, as this machine's \
-         clock was once; was that wrong, update_engine_client -reset_status forgets it",
+        "the release expired on 2049-03-22 04:26:40, and it is now 2052-05-22 14:13:20 UTC, according to the latest time that this machine's clock has shown; if the clock was wrong, run update_engine_client -reset_status",
     );
     world.assert_untouched();
     assert_eq!(client(&world.bus, &["-reset_status"]), (true, String::new(), String::new()));

@@ -82,7 +82,7 @@ fn third_parties_speak_with_the_updater_as_with_the_original() {
     let monitor = bus.monitor();
     assert_eq!(bus.call("GetStatus").unwrap().trim(), r#"xdssx 0 0 "UPDATE_STATUS_IDLE" "" 0"#);
     let refused = bus.call("Rollback").unwrap_err();
-    assert!(refused.contains("the other slot holds no system that was found good"), "{refused}");
+    assert!(refused.contains("the other slot contains no system that has booted successfully"), "{refused}");
     assert_eq!(bus.call("AttemptUpdate").unwrap(), "");
     engine.wait_for("the update", |_| machine.is_updated());
     machine.assert_updated(&release);
@@ -125,7 +125,7 @@ fn a_release_is_taken_back_on_a_full_disk_too() {
     fs::write(state.join("state.json"), kept.replace(this_boot.trim(), "the one before")).unwrap();
     let mut engine = machine.start(&server, &[&bus.flag(), NEVER]);
     bus.wait_for_name(&mut engine);
-    engine.wait_for("where it is", |engine| engine.log().contains("an update was set aside"));
+    engine.wait_for("where it is", |engine| engine.log().contains("an update was canceled"));
     assert_eq!(bus.call("LastFailure").unwrap().trim(), "s \"\"");
 }
 
@@ -137,13 +137,15 @@ fn a_bus_that_comes_late_or_again_or_is_taken_is_waited_for() {
     let server = Server::honest(release);
     let mut engine = machine.start(&server, &[&bus.flag(), NEVER]);
     engine
-        .wait_for("a word on the missing bus", |engine| engine.log().contains("nobody reaches the updater"));
+        .wait_for("a word on the missing bus", |engine| engine.log().contains("cannot register the updater"));
     bus.restart();
     bus.wait_for_name(&mut engine);
 
     // As systemd does it when dbus.service is restarted.
     bus.stop();
-    engine.wait_for("a word on the lost bus", |engine| engine.log().contains("it went away; tries again"));
+    engine.wait_for("a word on the lost bus", |engine| {
+        engine.log().contains("the connection was closed; tries again")
+    });
     bus.restart();
     bus.wait_for_name(&mut engine);
     assert!(bus.call("GetStatus").unwrap().contains("UPDATE_STATUS_IDLE"));
@@ -156,7 +158,7 @@ fn a_bus_that_comes_late_or_again_or_is_taken_is_waited_for() {
         &system(MIB, 1),
     );
     let mut waiting = second.start(&server, &[&bus.flag(), NEVER]);
-    let why = "another process has the name com.coreos.update1; tries again";
+    let why = "another process owns the name com.coreos.update1; tries again";
     waiting.wait_for("a word on the other owner", |waiting| waiting.log().contains(why));
     engine.kill();
     bus.wait_for_name(&mut waiting);
@@ -166,8 +168,7 @@ fn a_bus_that_comes_late_or_again_or_is_taken_is_waited_for() {
 fn a_person_updates_by_hand_and_hears_how_it_ended() {
     let World { folder, machine, release } = world();
     let mut bus = Bus::start(folder.path());
-    let not_running =
-        "update_engine_client: update_engine does not run; \"journalctl -u update-engine\" says why\n";
+    let not_running = "update_engine_client: update_engine is not running; for details, run \"journalctl -u update-engine\"\n";
     for flag in ["-status", "-update", "-check_for_update", "-rollback", "-watch_for_updates"] {
         assert_eq!(client(&bus, &[flag]), (false, String::new(), not_running.to_owned()), "{flag}");
     }
@@ -181,7 +182,7 @@ fn a_person_updates_by_hand_and_hears_how_it_ended() {
     assert_eq!((done, out.as_str(), error.as_str()), (true, idle, ""));
     assert_eq!(client(&bus, &["--last_failure"]).1, "no release has failed on this machine\n");
     let (done, out, error) = client(&bus, &["-rollback"]);
-    let want = "update_engine_client: the other slot holds no system that was found good\n";
+    let want = "update_engine_client: the other slot contains no system that has booted successfully\n";
     assert_eq!((done, out.as_str(), error.as_str()), (false, "", want));
 
     // There is nothing: the question is over before anybody can look.
@@ -210,7 +211,7 @@ fn a_person_updates_by_hand_and_hears_how_it_ended() {
 
     bus.stop();
     let (done, _, error) = client(&bus, &["-status"]);
-    let want = format!("update_engine_client: cannot reach the message bus {}: ", bus.socket.display());
+    let want = format!("update_engine_client: cannot connect to D-Bus at {}: ", bus.socket.display());
     assert!(!done && error.starts_with(&want) && error.lines().count() == 1, "{error}");
 }
 
@@ -240,14 +241,14 @@ fn a_person_takes_an_older_release_and_nobody_else_does() {
     };
     assert_nothing();
     for (flag, why) in [
-        ("-update_to=", "bad version \"\": give numbers parted by dots, such as 1.2.0 or 1.2.0-rc.1"),
+        ("-update_to=", "bad version \"\": expected dot-separated numbers, such as 1.2.0 or 1.2.0-rc.1"),
         (
             "-update_to=0.8.0",
-            "the update server does not offer version 0.8.0: the channel has no version 0.8.0*",
+            "the update server does not offer version 0.8.0: the channel's version does not match 0.8.0*",
         ),
         (
             "-update_to=1.0.0",
-            "the update server does not offer version 1.0.0: the channel has no version 1.0.0*",
+            "the update server does not offer version 1.0.0: the channel's version does not match 1.0.0*",
         ),
     ] {
         let (done, _, error) = client(&bus, &[flag]);
@@ -259,7 +260,7 @@ fn a_person_takes_an_older_release_and_nobody_else_does() {
     assert!(out.contains("CURRENT_OP=UPDATE_STATUS_UPDATED_NEED_REBOOT\nNEW_VERSION=0.1.0\n"), "{out}");
     machine.assert_updated(&older);
     let (done, _, error) = client(&bus, &["--update_to=0.8.0"]);
-    let why = "update_engine_client: version 0.1.0 waits for the reboot; -reset_status forgets it\n";
+    let why = "update_engine_client: version 0.1.0 is waiting for a reboot; use -reset_status to cancel it\n";
     assert_eq!((done, error.as_str()), (false, why));
 
     // The wish went with its question.

@@ -55,12 +55,12 @@ fn is_given_up_for(key: impl Fn(&str) -> String, record: &str, why: &str) {
     runtime().block_on(put_surely(&store.client(), &key, record));
     engine.wait_for("the slot to be retired", |_| has_none(&machine));
     assert_eq!(machine.flags(), only_a());
-    let told = format!("version 2.0.0 does not boot next any more: {why}");
+    let told = format!("canceled the pending update to version 2.0.0: {why}");
     assert!(engine.log().contains(&told), "{}", engine.log());
 
     // The server, which has not heard of it, goes on to offer the release.
     engine.wait_for("the offer to be refused", |engine| {
-        engine.log().contains(&format!("version 2.0.0 is not installed again: {why}"))
+        engine.log().contains(&format!("not reinstalling version 2.0.0: {why}"))
     });
     assert_eq!(machine.flags(), only_a());
 }
@@ -88,5 +88,9 @@ fn a_staged_release_that_the_server_takes_back_boots_no_more() {
     is_halted.store(true, Ordering::Relaxed);
     engine.wait_for("the slot to be retired", |_| has_none(&machine));
     assert_eq!(machine.flags(), only_a());
-    assert!(engine.log().contains("version 2.0.0 does not boot next any more: halted"), "{}", engine.log());
+    assert!(
+        engine.log().contains("canceled the pending update to version 2.0.0: halted"),
+        "{}",
+        engine.log()
+    );
 }

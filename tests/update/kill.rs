@@ -207,7 +207,7 @@ fn a_start_mends_the_copy_of_the_table_that_is_behind() {
     disk.write_all_at(&before, at).unwrap();
     let mut engine = machine.start(&server, &[]);
     engine.wait_for("the other copy", |_| backup() != before);
-    engine.wait_for("the first question", |engine| engine.log().contains("asks "));
+    engine.wait_for("the first question", |engine| engine.log().contains("polling "));
     drop(engine);
     machine.assert_updated(&release);
 }
@@ -223,7 +223,7 @@ fn a_start_tells_the_server_of_an_update_that_it_finds_complete() {
     let heard = || {
         let server = Server::honest(release.clone());
         let mut engine = machine.start(&server, &[]);
-        let is_over = |engine: &Engine| engine.log().contains("asks ") && machine.is_updated();
+        let is_over = |engine: &Engine| engine.log().contains("polling ") && machine.is_updated();
         engine.wait_for("the update", |engine| is_over(engine) && kept().reports.is_empty());
         let events = server.events.lock().unwrap();
         events.iter().map(|event| format!("{}/{}", event.kind.0, event.result.0)).collect::<Vec<_>>()
@@ -261,7 +261,7 @@ fn a_difference_that_does_not_fit_what_runs_gives_way_to_the_whole() {
         machine.assert_updated(&made.new);
         assert_eq!(server.fetched(DIFFERENCE), difference, "{log}");
         assert_eq!(server.fetched(WHOLE), made.new.payload.len() as u64, "{log}");
-        assert!(log.contains("the difference does not fit what runs here"), "{log}");
+        assert!(log.contains("the delta does not match the running version"), "{log}");
         assert_no_failure_was_told(&server);
     }
 }

@@ -118,7 +118,7 @@ fn a_login_page_is_a_download_error_that_blames_no_release() {
         (announced(size),                                              size,     format!("text/html of {size} bytes")),
         (announced(size + 1),                                          size + 1, format!("text/html of {} bytes", size + 1)),
         ("200 OK\r\nContent-Type: application/json".to_owned(),        size / 2, "application/json of unknown length".to_owned()),
-        ("206 Partial\r\nContent-Range: bytes 0-4095/4096".to_owned(), 4096,     "untyped content of 4096 bytes".to_owned()),
+        ("206 Partial\r\nContent-Range: bytes 0-4095/4096".to_owned(), 4096,     "content without a type of 4096 bytes".to_owned()),
     ];
     for (head, length, named) in pages {
         machine.reset();

@@ -60,7 +60,7 @@ fn a_release_reaches_machines() {
     assert!(answer.contains(r#"status="error-unknownApplication""#), "{answer}");
     let [full, delta] = add(&omahad, folder.path(), "0.2.0");
     let said = omahad.done(&["channel", "set", "stable", "0.2.0"]);
-    assert!(said.starts_with("channel stable is 0.2.0\ngroup stable follows it"), "{said}");
+    assert!(said.starts_with("channel stable now points to 0.2.0\ngroup stable follows it"), "{said}");
 
     // A difference only to who can apply it and runs exactly its origin.
     let bare = app.trim_matches(['{', '}']).to_uppercase();
@@ -103,7 +103,7 @@ fn a_release_reaches_machines() {
     fs::remove_dir_all(&omahad.packages).unwrap();
     fs::create_dir(&omahad.packages).unwrap();
     let answer = post(&omahad, &request(app, "m1", "0.1.0", "", ASK));
-    assert!(answer.contains("the payload of 0.2.0 is on no server"), "{answer}");
+    assert!(answer.contains("the payload of 0.2.0 is not available on any server"), "{answer}");
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn limits_hold_across_servers_and_a_failure_stops_all() {
         "{list}"
     );
     let shown = one.done(&["instance", "show", &victim]);
-    assert!(shown.contains("44 (the new version did not boot well") && shown.contains(reason), "{shown}");
+    assert!(shown.contains("44 (the new version failed to boot") && shown.contains(reason), "{shown}");
     assert!(one.done(&["instance", "list", "stable"]).contains(&victim));
     assert!(one.done(&["release", "list"]).lines().any(|line| line.starts_with("0.2.0\tfailed")));
 
@@ -269,7 +269,7 @@ fn limits_hold_across_servers_and_a_failure_stops_all() {
     assert!(refused.starts_with("omahactl: version 0.2.0 failed on machine-"), "{refused}");
     assert_eq!(
         one.done(&["channel", "set", "stable", "0.3.0"]),
-        "channel stable is 0.3.0\ngroup stable is halted: it goes on with `omahactl group clear stable`\n"
+        "channel stable now points to 0.3.0\ngroup stable is halted; to continue the rollout, run `omahactl group clear stable`\n"
     );
     assert_eq!(all_ask(), Vec::<usize>::new());
     one.done(&["group", "clear", "stable"]);
@@ -296,10 +296,7 @@ fn what_has_expired_is_offered_to_nobody_and_the_operator_sees_why() {
     assert!(!is_offered && answer.contains("version 0.2.0 has expired"), "{answer}");
     assert!(omahad.done(&["instance", "list"]).contains("version 0.2.0 has expired"));
     let list = omahad.done(&["group", "list", "--no-legend"]);
-    assert_eq!(
-        list,
-        "stable\texpired\tstable\t0.2.0\t0\tmachines refuse the version for its age; publish a new one\n"
-    );
+    assert_eq!(list, "stable\texpired\tstable\t0.2.0\t0\tthe release has expired; publish a new one\n");
     assert!(omahad.done(&["release", "list"]).lines().any(|line| line.starts_with("0.2.0\texpired")));
 
     // A machine whose clock is years ahead says the same of what has not expired.
@@ -411,17 +408,17 @@ fn bad_input_is_refused_in_one_line() {
         (&["release", "add", full],                                    "usage: omahactl release add FILE..."),
         (&["release", "add", full, "--metadata", "/none"],             "cannot read /none: No such file"),
         (&["release", "add", full, "--metadata", full],                "larger than 32768 bytes"),
-        (&["release", "add", full, "--metadata", metadata],            "the metadata names the payload proa-0.2.0.from-0.1.0; give that file too"),
-        (&["release", "add", metadata, "--metadata", metadata],        "the metadata names no payload \"0.2.0.json\""),
-        (&["release", "add", forged.to_str().unwrap(), delta, "--metadata", metadata], "is not the payload that the metadata names: it has 14 bytes"),
-        (&["release", "remove", "9.9"],                                "there is no release 9.9"),
-        (&["channel", "set", "stable", "0.2.0"],                       "there is no release 0.2.0"),
+        (&["release", "add", full, "--metadata", metadata],            "the metadata lists the payload proa-0.2.0.from-0.1.0; pass that file too"),
+        (&["release", "add", metadata, "--metadata", metadata],        "the metadata does not list a payload named \"0.2.0.json\""),
+        (&["release", "add", forged.to_str().unwrap(), delta, "--metadata", metadata], "does not match the metadata: it has 14 bytes"),
+        (&["release", "remove", "9.9"],                                "release 9.9 does not exist"),
+        (&["channel", "set", "stable", "0.2.0"],                       "release 0.2.0 does not exist"),
         (&["channel", "set", "a/b", "0.2.0"],                          "bad name \"a/b\""),
-        (&["group", "show", "none"],                                   "there is no group none"),
-        (&["group", "add", "g", "percentage=101"],                     "percentage: bad value \"101\": give a whole number from 0 to 100"),
-        (&["group", "add", "g", "colour=red"],                         "unknown setting \"colour\" of a group; there are channel"),
-        (&["instance", "show", "nobody"],                              "no machine nobody has asked here"),
-        (&["failed", "clear", "0.2.0"],                                "version 0.2.0 has not failed"),
+        (&["group", "show", "none"],                                   "group none does not exist"),
+        (&["group", "add", "g", "percentage=101"],                     "percentage: bad value \"101\": expected a whole number from 0 to 100"),
+        (&["group", "add", "g", "colour=red"],                         "unknown group setting \"colour\"; valid settings: channel"),
+        (&["instance", "show", "nobody"],                              "machine nobody has not contacted this server"),
+        (&["failed", "clear", "0.2.0"],                                "version 0.2.0 is not marked as failed"),
     ];
     for (words, want) in rows {
         let error = omahad.ctl(PROA_APP, words).unwrap_err();
@@ -430,7 +427,7 @@ fn bad_input_is_refused_in_one_line() {
     }
     // A release of another application, and another release of the same version.
     let add = ["release", "add", full, delta, "--metadata", metadata];
-    assert!(omahad.ctl(COREOS_APP, &add).unwrap_err().contains("it is of application"));
+    assert!(omahad.ctl(COREOS_APP, &add).unwrap_err().contains("it is for application"));
     omahad.done(&add);
     assert!(omahad.done(&add).starts_with("added release 0.2.0 again"));
     let error = lost_upload(&add);
@@ -444,14 +441,14 @@ fn bad_input_is_refused_in_one_line() {
     );
     omahad.done(&["group", "set", "stable", "aliases=old,{AB-1}", "office-hours=Mon-Fri 09:00-17:00 +01:00"]);
     let taken = omahad.ctl(PROA_APP, &["group", "add", "second", "aliases=OLD"]).unwrap_err();
-    assert!(taken.contains("OLD is a name of group stable"), "{taken}");
+    assert!(taken.contains("the name OLD is already used by group stable"), "{taken}");
     // A mistyped capital would take the machines of the group that was meant.
     omahad.done(&["group", "pause", "stable"]);
     let rows: [(&[&str], &str); 4] = [
-        (&["channel", "set", "Stable", "0.2.0"], "Stable is a name of group stable"),
-        (&["channel", "set", "OLD", "0.2.0"], "OLD is a name of group stable"),
-        (&["group", "add", "STABLE"], "STABLE is a name of group stable"),
-        (&["group", "add", "Old"], "Old is a name of group stable"),
+        (&["channel", "set", "Stable", "0.2.0"], "the name Stable is already used by group stable"),
+        (&["channel", "set", "OLD", "0.2.0"], "the name OLD is already used by group stable"),
+        (&["group", "add", "STABLE"], "the name STABLE is already used by group stable"),
+        (&["group", "add", "Old"], "the name Old is already used by group stable"),
     ];
     for (words, want) in rows {
         let error = omahad.ctl(PROA_APP, words).unwrap_err();

@@ -39,7 +39,7 @@ fn a_machine_updates_through_the_proxy_that_it_is_told() {
     // Without the password it says what is missing, and does not go around the proxy.
     let mut engine = machine.start(&server, &[&url, &format!("--proxy={}", proxy.url)]);
     engine.wait_for("a refusal", |engine| {
-        engine.log().contains("answered 407: the proxy wants another name and password")
+        engine.log().contains("responded with 407: proxy authentication failed")
     });
     engine.terminate();
 
@@ -75,9 +75,9 @@ fn https_goes_through_the_proxy_of_the_environment() {
     let connect = format!("CONNECT {} HTTP/1.1", there.trim_start_matches("https://"));
     assert_eq!(proxy.asked(), vec![connect; 4]);
     let why = text(&ask(&[("HTTPS_PROXY", &without)], &there).stderr);
-    assert!(why.contains(&format!("proxy {without}: it wants another name and password")), "{why}");
+    assert!(why.contains(&format!("proxy {without}: proxy authentication failed")), "{why}");
     let why = text(&ask(&[("HTTPS_PROXY", "socks5://127.0.0.1:1")], &there).stderr);
-    assert!(why.contains("HTTPS_PROXY is no proxy that is spoken with"), "{why}");
+    assert!(why.contains("HTTPS_PROXY is not a supported proxy URL"), "{why}");
 
     // This machine itself, and whom NO_PROXY names, are asked directly.
     let before = proxy.asked().len();

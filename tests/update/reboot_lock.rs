@@ -143,7 +143,7 @@ fn fleetlock_clients_share_the_lock() {
     assert_eq!(ask("/v1/pre-reboot", "n1"), (200, String::new()));
     assert_eq!(ask("/v1/pre-reboot", "n1"), (200, String::new()));
     assert_eq!(value(&at[0], KEY), r#"{"semaphore":0,"max":1,"holders":["n1"]}"#);
-    let full = r#"{"kind":"failed_lock_semaphore_full","value":"all 1 slots are taken, by n1"}"#;
+    let full = r#"{"kind":"failed_lock_semaphore_full","value":"all 1 lock slots are held by n1"}"#;
     assert_eq!(ask("/v1/pre-reboot", "n2"), (409, full.to_owned()));
     assert_eq!(ask("/v1/steady-state", "n2"), (200, String::new()));
     assert_eq!(ask("/v1/steady-state", "n1"), (200, String::new()));
@@ -158,7 +158,7 @@ fn fleetlock_clients_share_the_lock() {
     // Nobody proves who it is: what a person or a machine of ours has is not given away.
     prints(&at, &["lock", "n1"]);
     let (status, text) = ask("/v1/steady-state", "n1");
-    assert!(status == 409 && text.contains("the lock of n1 was taken by hand"), "{status} {text}");
+    assert!(status == 409 && text.contains("the lock of n1 was acquired manually"), "{status} {text}");
     assert_eq!(ask("/v1/pre-reboot", "n1").0, 409);
     let runtime = etcd::runtime();
     let live = r#"{"phase":"held","boot":"x","by":"locksmithd"}"#;
@@ -166,7 +166,7 @@ fn fleetlock_clients_share_the_lock() {
         runtime.block_on(put(&cluster.client(), &format!("/proa/reboot/{key}/n1"), value));
     }
     let (status, text) = ask("/v1/steady-state", "n1");
-    assert!(status == 409 && text.contains("n1 is a machine whose lock locksmithd looks after"), "{text}");
+    assert!(status == 409 && text.contains("n1 is a machine whose lock is managed by locksmithd"), "{text}");
     assert_eq!(value(&at[0], KEY), r#"{"semaphore":0,"max":1,"holders":["n1"]}"#);
     prints(&at, &["unlock", "n1"]);
 
@@ -188,7 +188,7 @@ fn fleetlock_clients_share_the_lock() {
     assert_eq!(value(&at[0], KEY), held);
     prints(&at, &["set-max", "1"]);
     let status = prints(&at, &["status"]);
-    let want = "stays until it is back (FleetLock), or locksmithctl unlock rack/7";
+    let want = "locked until it is back (FleetLock) or you run locksmithctl unlock rack/7";
     assert!(status.contains("rack/7\treboots, for ") && status.contains(want), "{status}");
     assert_eq!(ask("/v1/pre-reboot", "n2").0, 409);
     prints(&at, &["unlock", "rack/7"]);
@@ -244,12 +244,15 @@ fn a_machine_that_vanished_frees_the_lock_and_leaves_a_suspicion() {
     let want = r#"{"semaphore":1,"max":2,"holders":["person"]}"#;
     wait_for("the lock to be free", || (value(&at[0], KEY) == want).then_some(()));
     let text = prints(&at, &["status"]);
-    assert!(text.contains("\nSUSPECT RELEASE\tWHY\n9.1.0\tmachine ghost rebooted into it and was"), "{text}");
+    assert!(
+        text.contains("\nSUSPECT RELEASE\tWHY\n9.1.0\tmachine ghost rebooted into it and did not"),
+        "{text}"
+    );
     let fenced = runtime.block_on(get(&client, "/proa/reboot/intents/ghost")).unwrap();
     assert!(fenced.contains(r#""phase":"given-up""#), "{fenced}");
     assert_eq!(prints(&at, &["clear", "9.1.0"]), "Cleared release 9.1.0\n");
     assert!(!prints(&at, &["status"]).contains("SUSPECT"));
-    assert!(refuses(&at, &["clear", "9.1.0"]).contains("nothing is held against"));
+    assert!(refuses(&at, &["clear", "9.1.0"]).contains("is not marked as failed or suspect"));
 }
 
 #[test]
@@ -272,14 +275,17 @@ fn a_reboot_goes_through_the_gate_and_the_lock_comes_back_after_it() {
     let machine = Machine::new(folder.path(), "m1", &at[first]);
     let reboot = machine.spawn(&["locksmithctl", "reboot"]);
     wait_for("the quorum to be counted", || {
-        machine.log("locksmithctl").contains("the store would have 1 of 3 members, and needs 2").then_some(())
+        machine
+            .log("locksmithctl")
+            .contains("the store would have only 1 of 3 members, but its quorum is 2")
+            .then_some(())
     });
     assert_eq!(machine.went_down(), None);
     // Nor does a machine that cannot tell which member is its own take that for none.
     let lost = Machine::new(folder.path(), "m0", &format!("http://127.0.0.1:9,{}", at[first]));
     let unsure = lost.spawn(&["locksmithctl", "reboot"]);
     wait_for("the own member to be missed", || {
-        let line = "cannot tell which member is this machine's: the first endpoint does not answer";
+        let line = "cannot identify this machine's store member: the first endpoint is not responding";
         lost.log("locksmithctl").contains(line).then_some(())
     });
     drop(unsure);

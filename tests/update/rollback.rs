@@ -79,7 +79,7 @@ impl World {
     }
 
     fn roll_back(&self) {
-        let want = (true, "the other system boots next\n".to_owned(), String::new());
+        let want = (true, "the other slot will be used at the next boot\n".to_owned(), String::new());
         assert_eq!(client(&self.bus, &["-rollback"]), want);
     }
 }
@@ -100,7 +100,7 @@ fn a_restart_during_the_trial_costs_no_try_once() {
         // Without systemd on the bus no boot is good; it must not be given up on this host.
         let flags = [&*bus, NEVER, "--boot-deadline=1000000h"];
         let mut engine = world.machine.start(&world.server, &flags);
-        engine.wait_for("the trial", |engine| engine.log().contains("it has to show that it is good"));
+        engine.wait_for("the trial", |engine| engine.log().contains("waiting for the boot health check"));
         engine.terminate();
         assert_eq!(world.machine.flags()[1], SlotFlags::new(2, tries_left, false));
     }
@@ -128,11 +128,11 @@ fn what_was_rolled_back_is_not_installed_again() {
     // What a person went back to stays, whatever the others have become.
     world.machine.boots("A", &world.release);
     engine = world.start("--poll-interval=150ms");
-    let why = "version 2.0.0 is not installed again: it failed here: a person rolled back from it";
+    let why = "not reinstalling version 2.0.0: it failed on this machine: it was rolled back manually";
     engine.wait_for("the offer to be refused", |engine| engine.log().contains(why));
     assert_eq!(world.machine.flags(), [SlotFlags::new(3, 0, true), SlotFlags::new(2, 0, true)]);
     let failure = client(&world.bus, &["-last_failure"]).1;
-    assert!(failure.contains("a person rolled back from it") && failure.contains("2.0.0"), "{failure}");
+    assert!(failure.contains("it was rolled back manually") && failure.contains("2.0.0"), "{failure}");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_rollback_to_what_does_not_run_any_more_is_told() {
     // Its try is spent, and the machine is back.
     world.slotctl(&["set", "A", "--tries=0"]);
     let engine = world.start(NEVER);
-    assert!(engine.log().contains("version 1.0.0 was to run again, as a person decided, and does not"));
+    assert!(engine.log().contains("the requested rollback to version 1.0.0 did not take effect"));
     assert!(client(&world.bus, &["-status"]).1.contains("CURRENT_OP=UPDATE_STATUS_IDLE\n"));
     assert!(world.next().contains('B'), "{}", world.slotctl(&["show"]));
 }

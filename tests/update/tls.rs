@@ -97,7 +97,7 @@ fn who_shows_another_certificate_is_not_believed() {
     let yesterday = SystemTime::now() - Duration::from_secs(86_400);
     let ours = world.ca.path();
     let nowhere = world.folder.path().join("nowhere.pem");
-    let cannot_read = format!("cannot speak TLS: cannot read {}: No such file", nowhere.display());
+    let cannot_read = format!("cannot set up TLS: cannot read {}: No such file", nowhere.display());
     #[rustfmt::skip]
     let cases: [(&str, Files, &Path, &str); 4] = [
         ("another-ca", other.sign("server", 1),                             &ours, "invalid peer certificate: UnknownIssuer"),
@@ -140,7 +140,7 @@ fn a_store_that_wants_certificates_tells_the_updater_what_failed() {
     let [ca, certificate, pair] = store.flags.each_ref().map(String::as_str);
     let mut engine = machine.start(&Server::honest(release), &[&endpoints, ca, certificate, pair]);
     engine.wait_for("the offer to be refused", |engine| {
-        engine.log().contains("version 2.0.0 is not installed again: it failed on machine other: it hung")
+        engine.log().contains("not reinstalling version 2.0.0: it failed on machine other: it hung")
     });
 }
 
@@ -152,10 +152,10 @@ fn omahad_names_what_is_wrong_with_its_certificate() {
     let cert = flag("cert-file", &files.certificate);
     let nowhere = world.folder.path().join("nowhere");
     let key_of_other = world.ca.sign("another", 2).key;
-    let cannot_read = format!("cannot speak TLS: cannot read {}", nowhere.display());
+    let cannot_read = format!("cannot set up TLS: cannot read {}", nowhere.display());
     let cases = [
-        (vec![cert.clone()], "cert-file and key-file need each other".to_owned()),
-        (vec![flag("key-file", &files.key)], "cert-file and key-file need each other".to_owned()),
+        (vec![cert.clone()], "cert-file and key-file must be specified together".to_owned()),
+        (vec![flag("key-file", &files.key)], "cert-file and key-file must be specified together".to_owned()),
         (vec![cert.clone(), flag("key-file", &nowhere)], cannot_read),
         (vec![cert.clone(), flag("key-file", &key_of_other)], key_of_other.display().to_string()),
     ];

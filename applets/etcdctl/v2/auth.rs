@@ -13,12 +13,12 @@ use super::super::emit;
 use super::remote::Refusal;
 use super::{Context, End};
 
-pub const ROLES: &[Flag] = &[value("roles", "names, parted by commas")];
+pub const ROLES: &[Flag] = &[value("roles", "comma-separated role names")];
 pub const PERMISSION: &[Flag] = &[
-    value("path", "a key, or a prefix that ends with *"),
-    switch("read", "to read it"),
-    switch("write", "to write it"),
-    switch("readwrite", "both (--rw)"),
+    value("path", "a key, or a key prefix followed by *"),
+    switch("read", "read permission"),
+    switch("write", "write permission"),
+    switch("readwrite", "read and write permission (alias: --rw)"),
 ];
 
 /// One user. Source: etcd v2 API, "Auth and security API".
@@ -89,8 +89,7 @@ fn plain(refusal: Refusal) -> End {
 }
 
 fn parse<'a, T: Deserialize<'a>>(body: &'a Bytes) -> Result<T, End> {
-    serde_json::from_slice(body)
-        .map_err(|error| End::plain(format!("the answer cannot be understood: {error}")))
+    serde_json::from_slice(body).map_err(|error| End::plain(format!("cannot parse the response: {error}")))
 }
 
 fn only<'a>(context: &'a Context, what: &str) -> Result<&'a str, End> {
@@ -137,7 +136,7 @@ fn password_line() -> Result<String, End> {
     let mut line = String::new();
     match std::io::stdin().lock().read_line(&mut line) {
         Ok(count) if count > 0 => Ok(line.trim_end_matches(['\r', '\n']).to_owned()),
-        Ok(_) => Err(End::plain("Error reading password: standard input has ended")),
+        Ok(_) => Err(End::plain("Error reading password: unexpected end of input")),
         Err(error) => Err(End::plain(format!("Error reading password: {error}"))),
     }
 }

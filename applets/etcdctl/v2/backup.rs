@@ -10,14 +10,17 @@ use super::super::emit;
 use super::{Context, End};
 
 pub const BACKUP: &[Flag] = &[
-    value("data-dir", "the member's data dir; it may run, and all that it has answered is copied"),
+    value(
+        "data-dir",
+        "the member's data directory; the member may be running, and all acknowledged writes are copied",
+    ),
     value(
         "backup-dir",
-        "the data dir to make; start it once with etcd --force-new-cluster --data-dir=BACKUP",
+        "the data directory to create; start it once with etcd --force-new-cluster --data-dir=BACKUP",
     ),
-    switch("with-v3", "copy v3 keys, leases, users and roles too; the member must not run"),
-    value("wal-dir", "accepted, without effect: the data dir knows where its log is"),
-    value("backup-wal-dir", "where the log of the backup is to be kept (default: in the backup dir)"),
+    switch("with-v3", "also copy v3 keys, leases, users and roles; the member must be stopped"),
+    value("wal-dir", "accepted, without effect: the data directory links to its log"),
+    value("backup-wal-dir", "directory for the backup's log (default: inside the backup directory)"),
 ];
 
 pub async fn backup(context: &Context) -> Result<(), End> {
@@ -28,7 +31,7 @@ pub async fn backup(context: &Context) -> Result<(), End> {
 pub fn copy_data_dir(args: &Args, what: Carried) -> Result<(), End> {
     let folder = |flag: &str| match args.get(flag) {
         Some(path) if !path.is_empty() => Ok(Path::new(path)),
-        Some(_) | None => Err(End::plain(format!("backup: needs --{flag}=FOLDER"))),
+        Some(_) | None => Err(End::plain(format!("backup: --{flag}=DIR is required"))),
     };
     let (data_dir, backup_dir) = (folder("data-dir")?, folder("backup-dir")?);
     let wal_dir = args.get("backup-wal-dir").filter(|path| !path.is_empty());
@@ -36,16 +39,22 @@ pub fn copy_data_dir(args: &Args, what: Carried) -> Result<(), End> {
     copy(data_dir, backup_dir, log_dir.as_deref(), what).map_err(|error| {
         End::plain(match error {
             SnapshotError::NotEmpty { path } => {
-                format!("backup: --backup-dir {} is not empty or cannot be read; give a new folder", path.display())
+                format!(
+                    "backup: --backup-dir {} is not empty or cannot be read; specify a new directory",
+                    path.display()
+                )
             }
             SnapshotError::Runs { .. } => {
-                format!("backup: {error}, or leave --with-v3 out and save v3 data by ETCDCTL_API=3 etcdctl snapshot save")
+                format!(
+                    "backup: {error}, or omit --with-v3 and save the v3 data with ETCDCTL_API=3 \
+                     etcdctl snapshot save"
+                )
             }
             other => format!("backup: {other}"),
         })
     })?;
     emit(&format!(
-        "Backup of {} is in {}; start it once with etcd --force-new-cluster\n",
+        "Backed up {} to {}; start the backup once with etcd --force-new-cluster\n",
         data_dir.display(),
         backup_dir.display()
     ));

@@ -10,27 +10,27 @@ use super::super::emit;
 use super::node::{Node, Response};
 use super::{Context, End, Output};
 
-const TTL_FLAG: Flag = value("ttl", "seconds to live");
+const TTL_FLAG: Flag = value("ttl", "time to live, in seconds");
 pub const TTL: &[Flag] = &[TTL_FLAG];
 pub const MK: &[Flag] =
-    &[switch("in-order", "make a key below KEY whose name is in order of time"), TTL_FLAG];
+    &[switch("in-order", "create a sequentially numbered key in the directory KEY"), TTL_FLAG];
 pub const SET: &[Flag] = &[
     TTL_FLAG,
-    value("swap-with-value", "only when this is the value"),
-    value("swap-with-index", "only when it was changed at this index"),
+    value("swap-with-value", "succeed only if the key has this value"),
+    value("swap-with-index", "succeed only if the key was last modified at this index"),
 ];
 pub const RM: &[Flag] = &[
-    switch("dir", "an empty directory too"),
-    switch("recursive", "and all below it (-r)"),
-    value("with-value", "only when this is the value"),
-    value("with-index", "only when it was changed at this index"),
+    switch("dir", "also remove an empty directory"),
+    switch("recursive", "remove a directory and everything in it"),
+    value("with-value", "succeed only if the key has this value"),
+    value("with-index", "succeed only if the key was last modified at this index"),
 ];
-pub const GET: &[Flag] = &[switch("sort", "accepted"), switch("quorum", "ask the majority (-q)")];
+pub const GET: &[Flag] = &[switch("sort", "accepted"), switch("quorum", "read through the quorum")];
 pub const LS: &[Flag] = &[
-    switch("sort", "in order"),
-    switch("recursive", "and all below (-r)"),
-    switch("p", "a slash behind directories"),
-    switch("quorum", "ask the majority (-q)"),
+    switch("sort", "sort the results"),
+    switch("recursive", "list subdirectories recursively"),
+    switch("p", "append a slash to directory names"),
+    switch("quorum", "read through the quorum"),
 ];
 
 /// More than a member takes in one request.

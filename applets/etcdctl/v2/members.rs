@@ -13,7 +13,7 @@ use super::super::http::{self, Answer, Ask};
 use super::super::{emit, go};
 use super::{Context, End, NOT_HEALTHY};
 
-pub const HEALTH: &[Flag] = &[switch("forever", "check again every 10 seconds (-f)")];
+pub const HEALTH: &[Flag] = &[switch("forever", "repeat the check every 10 seconds")];
 
 /// Source: etcdctl 3.4, `cluster-health --forever`.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ pub fn parse(answer: &Answer) -> Option<Vec<Member>> {
 async fn members(context: &Context) -> Result<Vec<Member>, End> {
     let answer = context.remote.ask(Method::GET, "/v2/members", None).await;
     let answer = answer.map_err(|refusal| refusal.plain_end())?;
-    parse(&answer).ok_or_else(|| End::plain("the answer is no list of members"))
+    parse(&answer).ok_or_else(|| End::plain("the response is not a member list"))
 }
 
 pub async fn list(context: &Context) -> Result<(), End> {
@@ -77,7 +77,7 @@ pub async fn add(context: &Context) -> Result<(), End> {
     let answer = context.remote.ask(Method::POST, "/v2/members", body(&json!({ "peerURLs": [url] }))).await;
     let answer = answer.map_err(|refusal| refusal.plain_end())?;
     let added: Member = serde_json::from_slice(&answer.body)
-        .map_err(|error| End::plain(format!("the answer is no member: {error}")))?;
+        .map_err(|error| End::plain(format!("the response is not a member: {error}")))?;
     emit(&format!("Added member named {name} with ID {} to cluster\n", added.id));
     let mut initial = Vec::new();
     for member in members(context).await? {
@@ -102,7 +102,7 @@ pub async fn remove(context: &Context) -> Result<(), End> {
         let named = members.iter().find(|member| member.name == *id);
         let hint = named.map_or(String::new(), |member| {
             format!(
-                "\nFound a member named {}; if it is meant, give its ID: etcdctl member remove {}",
+                "\nFound a member named {}; to remove it, specify its ID: etcdctl member remove {}",
                 member.name, member.id
             )
         });
@@ -135,7 +135,7 @@ pub async fn cluster_health(context: &Context) -> Result<(), End> {
         emit("cluster may be unhealthy: failed to list members\n");
         refusal.end()
     })?;
-    let members = parse(&answer).ok_or_else(|| End::plain("the answer is no list of members"))?;
+    let members = parse(&answer).ok_or_else(|| End::plain("the response is not a member list"))?;
     loop {
         let mut healthy = 0;
         for member in &members {

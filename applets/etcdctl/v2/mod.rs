@@ -36,12 +36,12 @@ pub struct End {
 
 /// What they mean.
 const STATUSES: &[(u8, &str)] = &[
-    (0, "It did what it was asked to."),
-    (1, "The arguments or a flag are wrong."),
+    (0, "Success."),
+    (1, "Invalid arguments or flags."),
     (2, "No member could be reached."),
-    (3, "There is no such command."),
-    (4, "The store said no."),
-    (5, "cluster-health alone: a member is not well."),
+    (3, "Unknown command."),
+    (4, "The store rejected the request."),
+    (5, "cluster-health only: a member is unhealthy."),
 ];
 
 const BAD_ARGS: u8 = 1;
@@ -130,7 +130,7 @@ macro_rules! commands {
 
 #[rustfmt::skip]
 const COMMANDS: &[Command] = commands! {
-    ["backup"], backup::BACKUP, "", "copy the data dir of a member", Sync::No, backup::backup;
+    ["backup"], backup::BACKUP, "", "back up a member's data directory", Sync::No, backup::backup;
     ["cluster-health"], members::HEALTH, "", "check the health of the cluster", Sync::No, members::cluster_health;
     ["mk"], keys::MK, "KEY VALUE", "make a new key with a given value", Sync::Yes, keys::mk;
     ["mkdir"], keys::TTL, "KEY", "make a new directory", Sync::Yes, keys::mkdir;
@@ -143,7 +143,7 @@ const COMMANDS: &[Command] = commands! {
     ["update"], keys::TTL, "KEY VALUE", "update an existing key with a given value", Sync::Yes, keys::update;
     ["updatedir"], keys::TTL, "KEY", "update an existing directory", Sync::Yes, keys::updatedir;
     ["watch"], watch::WATCH, "KEY", "watch a key for changes", Sync::Yes, watch::watch;
-    ["exec-watch"], watch::EXEC_WATCH, "KEY -- COMMAND [ARG...]", "run a command at each change of a key", Sync::Yes, watch::exec_watch;
+    ["exec-watch"], watch::EXEC_WATCH, "KEY -- COMMAND [ARG...]", "run a command whenever a key changes", Sync::Yes, watch::exec_watch;
     ["member", "list"], &[], "", "list the members", Sync::Yes, members::list;
     ["member", "add"], &[], "NAME PEER-URL", "add a member", Sync::Yes, members::add;
     ["member", "remove"], &[], "ID", "remove a member", Sync::Yes, members::remove;
@@ -166,24 +166,30 @@ const COMMANDS: &[Command] = commands! {
 };
 
 const GLOBAL: &[Flag] = &[
-    value("endpoints", "where members are asked (default http://127.0.0.1:2379,http://127.0.0.1:4001)"),
-    value("endpoint", "as --endpoints"),
-    value("peers", "as --endpoints (-C)"),
-    value("discovery-srv", "ask the members that the SRV records of this domain name (-D)"),
-    value("discovery-srv-name", "by _etcd-client[-ssl]-NAME._tcp instead of _etcd-client[-ssl]._tcp"),
-    switch("insecure-discovery", "records may name members without TLS"),
-    switch("no-sync", "ask the endpoints given, not those of the member list"),
-    choice("output", "simple|extended|json", "simple, extended or json (-o, default simple)"),
-    value("cert-file", "our own certificate, with its chain"),
-    value("key-file", "the key of --cert-file"),
-    value("ca-file", "members must have a certificate of these CAs (default: the system's)"),
-    value("identity", "a person's file for a closed cluster (PROA_IDENTITY, ~/.config/proa/identity)"),
-    value("username", "USER:PASSWORD (-u)"),
-    value("timeout", "for the answer to one request (default 2s)"),
-    value("total-timeout", "for a command but watch (default 5s)"),
-    switch("debug", "say on stderr what is asked"),
-    switch("version", "print the version (-v)"),
-    switch("help", "print this (-h)"),
+    value(
+        "endpoints",
+        "comma-separated client URLs of the members (default http://127.0.0.1:2379,http://127.0.0.1:4001)",
+    ),
+    value("endpoint", "alias for --endpoints"),
+    value("peers", "alias for --endpoints"),
+    value("discovery-srv", "discover endpoints from the DNS SRV records of this domain"),
+    value("discovery-srv-name", "look up _etcd-client[-ssl]-NAME._tcp instead of _etcd-client[-ssl]._tcp"),
+    switch("insecure-discovery", "accept SRV records for endpoints without TLS"),
+    switch("no-sync", "use only the specified endpoints, not the cluster's member list"),
+    choice("output", "simple|extended|json", "output format: simple, extended or json (default simple)"),
+    value("cert-file", "client certificate file, including its chain"),
+    value("key-file", "private key file for --cert-file"),
+    value("ca-file", "CA bundle used to verify the members' certificates (default: the system's CAs)"),
+    value(
+        "identity",
+        "identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)",
+    ),
+    value("username", "user to authenticate as, USER:PASSWORD"),
+    value("timeout", "timeout for each request (default 2s)"),
+    value("total-timeout", "timeout for the whole command, except watch (default 5s)"),
+    switch("debug", "print each request to standard error"),
+    switch("version", "print the version"),
+    switch("help", "print help"),
 ];
 
 /// Letters and second names. Source: etcdctl 3.4's v2 help.
@@ -207,7 +213,7 @@ pub fn tables(own: &'static [Flag]) -> Tables<'static> {
 
 /// What it takes, as a whole.
 pub fn usage() -> Usage {
-    let mut whole = program("Asks the store by the API version 2.", GLOBAL, SHORT);
+    let mut whole = program("Command-line client for the store's v2 API.", GLOBAL, SHORT);
     for command in COMMANDS {
         let flags = with_letters(command.flags, SHORT);
         let inner = Usage { flags, ..of(command.words, command.arguments, command.help) };
@@ -276,7 +282,7 @@ fn run(words: &[String]) -> Result<(), End> {
         Some("extended") => Output::Extended,
         Some("json") => Output::Json,
         Some(other) => {
-            let text = format!("Unsupported output format: {other}; give simple, extended or json");
+            let text = format!("Unsupported output format: {other}; expected simple, extended or json");
             return Err(End::plain(text));
         }
     };
@@ -284,7 +290,7 @@ fn run(words: &[String]) -> Result<(), End> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| End::plain(format!("starting: {error}")))?;
+        .map_err(|error| End::plain(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(async {
         remote.discover(&args).await?;
         if command.sync == Sync::Yes && !args.is_on("no-sync") {

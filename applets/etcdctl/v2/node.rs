@@ -39,7 +39,7 @@ impl Response {
     pub fn parse(answer: &Answer) -> Result<Self, End> {
         let header = answer.headers.get("X-Etcd-Index").and_then(|value| value.to_str().ok()?.parse().ok());
         let response: Self = serde_json::from_slice(&answer.body)
-            .map_err(|error| End::plain(format!("the answer cannot be understood: {error}")))?;
+            .map_err(|error| End::plain(format!("cannot parse the response: {error}")))?;
         Ok(Self { index: header.unwrap_or(0), ..response })
     }
 

@@ -99,7 +99,7 @@ fn tls(args: &Args) -> Result<TlsFiles, End> {
     let identity = match (path("cert-file", "ETCDCTL_CERT_FILE"), path("key-file", "ETCDCTL_KEY_FILE")) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
-        (_, _) => return Err(End::plain("--cert-file and --key-file: give both or neither")),
+        (_, _) => return Err(End::plain("--cert-file and --key-file must be specified together")),
     };
     let trusted_ca = path("ca-file", "ETCDCTL_CA_FILE");
     if identity.is_none() && trusted_ca.is_none() {
@@ -125,7 +125,7 @@ impl Remote {
         let endpoints = endpoints.iter().map(|text| with_scheme(addresses::whole(text))).collect();
         let user = setting("username", "ETCDCTL_USERNAME");
         if user.as_ref().is_some_and(|user| !user.contains(':')) {
-            return Err(End::plain("--username needs the password as well: USER:PASSWORD"));
+            return Err(End::plain("--username must include the password: USER:PASSWORD"));
         }
         let duration = |name: &str, usual| match args.get(name) {
             None => Ok(usual),
@@ -283,6 +283,6 @@ fn accept(base: &str, answer: Answer) -> Result<Answer, Refusal> {
     {
         return Err(Refusal::Unavailable(vec![format!("client: etcd member {base} has no leader: {text}")]));
     }
-    let text = if text.is_empty() { format!("{base} answered {}", answer.status) } else { text };
+    let text = if text.is_empty() { format!("{base} responded with status {}", answer.status) } else { text };
     Err(Refusal::Other(text))
 }

@@ -9,13 +9,13 @@ use super::node::Response;
 use super::{Context, End};
 
 pub const WATCH: &[Flag] = &[
-    switch("forever", "go on after the first change (-f)"),
-    value("after-index", "changes after this index, not only new ones"),
-    switch("recursive", "of all below the key too (-r)"),
+    switch("forever", "keep watching after the first change"),
+    value("after-index", "report changes after this index, including past ones"),
+    switch("recursive", "also watch all keys below the key"),
 ];
 pub const EXEC_WATCH: &[Flag] = &[
-    value("after-index", "changes after this index, not only new ones"),
-    switch("recursive", "of all below the key too (-r)"),
+    value("after-index", "report changes after this index, including past ones"),
+    switch("recursive", "also watch all keys below the key"),
 ];
 
 /// A key whose changes are read one by one, each once.

@@ -5,7 +5,7 @@ use super::record::{Record, Srv, Wrong};
 /// A text that is no name: labels of 1 to 63 visible ASCII characters with dots
 /// between them, 253 in all.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no domain name")]
+#[error("{0:?} is not a valid domain name")]
 pub struct BadName(pub String);
 
 /// What a server said.

@@ -21,7 +21,7 @@ pub const FALSE: &[&str] = &["false", "0", "f", "F", "FALSE", "False"];
 /// What would be right.
 pub fn boolean(value: &str) -> Result<(), String> {
     let is_known = TRUE.contains(&value) || FALSE.contains(&value);
-    is_known.then_some(()).ok_or_else(|| "give true or false".into())
+    is_known.then_some(()).ok_or_else(|| "expected true or false".into())
 }
 
 /// The name of a network interface, or whether the usual one is meant.
@@ -30,7 +30,7 @@ pub fn boolean(value: &str) -> Result<(), String> {
 /// What would be right. Source: the kernel's `dev_valid_name`.
 pub fn interface(value: &str) -> Result<(), String> {
     let is_name = value.len() < 16 && !value.contains(|c: char| c == '/' || c == ':' || c.is_whitespace());
-    is_name.then_some(()).ok_or_else(|| "give the name of an interface, such as eth1".into())
+    is_name.then_some(()).ok_or_else(|| "expected an interface name, such as eth1".into())
 }
 
 /// Names or addresses of hosts, parted by commas.
@@ -42,7 +42,9 @@ pub fn hosts(value: &str) -> Result<(), String> {
         !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-:_%".contains(c))
     };
     let is_right = value.is_empty() || value.split(',').all(is_host);
-    is_right.then_some(()).ok_or_else(|| "give hosts, such as 10.0.0.1,time.example.com".into())
+    is_right
+        .then_some(())
+        .ok_or_else(|| "expected comma-separated hosts, such as 10.0.0.1,time.example.com".into())
 }
 
 /// The name of a time zone, which is that of a file.
@@ -55,7 +57,7 @@ pub fn timezone(value: &str) -> Result<(), String> {
             && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-+".contains(c))
     };
     let is_right = value.is_empty() || value.split('/').all(is_part);
-    is_right.then_some(()).ok_or_else(|| "give a time zone, such as Europe/Berlin".into())
+    is_right.then_some(()).ok_or_else(|| "expected a time zone, such as Europe/Berlin".into())
 }
 
 /// A whole number from 1 up.
@@ -65,7 +67,7 @@ pub fn timezone(value: &str) -> Result<(), String> {
 pub fn positive(value: &str) -> Result<(), String> {
     match value.parse::<u32>() {
         Ok(1..) => Ok(()),
-        Ok(0) | Err(_) => Err("give a whole number from 1 up".into()),
+        Ok(0) | Err(_) => Err("expected a positive integer".into()),
     }
 }
 
@@ -74,7 +76,7 @@ pub fn positive(value: &str) -> Result<(), String> {
 /// # Errors
 /// What would be right.
 pub fn number(value: &str) -> Result<(), String> {
-    value.parse::<u64>().map(drop).map_err(|_| "give a whole number from 0 up".into())
+    value.parse::<u64>().map(drop).map_err(|_| "expected a non-negative integer".into())
 }
 
 /// A Go duration.
@@ -90,7 +92,7 @@ pub fn duration(value: &str) -> Result<(), String> {
 /// # Errors
 /// What would be right.
 pub fn absolute(value: &str) -> Result<(), String> {
-    value.starts_with('/').then_some(()).ok_or_else(|| "give an absolute path".into())
+    value.starts_with('/').then_some(()).ok_or_else(|| "expected an absolute path".into())
 }
 
 /// An IPv4 network, or nothing.

@@ -17,7 +17,8 @@ impl Program {
             default: setting.default,
         };
         let places = format!(
-            "Each flag is also {}_NAME in the environment and {}.name= on the kernel command line.",
+            "Flags can also be set in the environment, as {}_NAME, or on the kernel command \
+             line, as {}.name=VALUE.",
             self.env, self.cmdline
         );
         let flags = self.settings.iter().map(flag).collect();
@@ -29,7 +30,7 @@ impl Program {
         let dashes = if spelling.starts_with('-') { "--" } else { "" };
         let known: Vec<String> =
             self.settings.iter().map(|setting| format!("{dashes}{}", setting.name)).collect();
-        let otherwise = format!("{} --help lists what there is", self.name);
+        let otherwise = format!("run '{} --help' for usage", self.name);
         let hint = near::hint(&spelling.replace('_', "-"), known.iter().map(String::as_str), &otherwise);
         BadSetting::Unknown { place, spelling, hint }
     }

@@ -47,12 +47,14 @@ impl Options {
             };
             let is_word = |c: char| c.is_ascii_alphanumeric() || "+-._".contains(c);
             if value.is_empty() || !value.chars().all(is_word) {
-                return Err(format!("bad option {option:?}: write mode=active-backup"));
+                return Err(format!(
+                    "bad option {option:?}: expected NAME=VALUE, such as mode=active-backup"
+                ));
             }
             if key == "mode" {
                 let numbered = value.parse::<usize>().ok().and_then(|number| MODES.get(number).copied());
                 let named = MODES.into_iter().find(|mode| *mode == value);
-                mode = named.or(numbered).ok_or_else(|| format!("the modes are {}", MODES.join(", ")))?;
+                mode = named.or(numbered).ok_or_else(|| format!("valid modes are {}", MODES.join(", ")))?;
             } else if key == "primary" {
                 options.primary = Some(value.to_owned());
             } else if let Some(name) = known(&PLAIN) {
@@ -63,11 +65,12 @@ impl Options {
                 };
                 options.lines.push(format!("{name}={value}"));
             } else if let Some(name) = known(&TIMES) {
-                let ms: u32 = value.parse().map_err(|_| format!("{key}={value}: write a number of ms"))?;
+                let ms: u32 =
+                    value.parse().map_err(|_| format!("{key}={value}: expected a number of milliseconds"))?;
                 options.lines.push(format!("{name}={ms}ms"));
                 is_watched |= key == "miimon";
             } else {
-                return Err(format!("the option {key} is not known"));
+                return Err(format!("unknown option {key}"));
             }
         }
         options.lines.insert(0, format!("Mode={mode}"));
@@ -91,10 +94,10 @@ mod tests {
             ("mode=4,xmit_hash_policy=layer3+4",   Ok("Mode=802.3ad TransmitHashPolicy=layer3+4 MIIMonitorSec=100ms")),
             ("mode=802.3ad,lacp_rate=1",           Ok("Mode=802.3ad LACPTransmitRate=fast MIIMonitorSec=100ms")),
             ("updelay=200,mode=active-backup",     Ok("Mode=active-backup UpDelaySec=200ms MIIMonitorSec=100ms")),
-            ("mode=7",                             Err("the modes are")),
+            ("mode=7",                             Err("valid modes are")),
             ("mode",                               Err("bad option \"mode\"")),
-            ("miimon=soon",                        Err("miimon=soon: write a number of ms")),
-            ("arp_interval=5",                     Err("the option arp_interval is not known")),
+            ("miimon=soon",                        Err("miimon=soon: expected a number of milliseconds")),
+            ("arp_interval=5",                     Err("unknown option arp_interval")),
         ];
         for (text, want) in cases {
             match (Options::read(text), want) {

@@ -3,7 +3,7 @@
 use super::address::{Address, name};
 use std::net::IpAddr;
 
-const RIGHT: &str = "write ip=ADDRESS::GATEWAY:MASK::INTERFACE:off:NAMESERVER or ip=INTERFACE:dhcp";
+const RIGHT: &str = "expected ip=ADDRESS::GATEWAY:MASK::INTERFACE:off:NAMESERVER or ip=INTERFACE:dhcp";
 
 /// Whom an interface asks for an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub fn read(value: &str) -> Result<Option<IpWord<'_>>, String> {
         return match mode(value)? {
             Some(Asks::Dhcp4) => Ok(None),
             Some(asks) => Ok(Some(IpWord { exceeds_kernel: true, ..plain(Some(asks)) })),
-            None => Err("proa.dhcp=false keeps a machine from asking for an address".to_owned()),
+            None => Err("to disable DHCP, use proa.dhcp=false".to_owned()),
         };
     }
     if !is_address && !field(0).is_empty() {
@@ -74,7 +74,7 @@ pub fn read(value: &str) -> Result<Option<IpWord<'_>>, String> {
         return Ok(Some(IpWord { interface, mtu, mac, exceeds_kernel: true, ..plain(Some(asks)) }));
     }
     if mode(field(5)).is_ok() {
-        return Err(format!("there is a colon too few before {:?}: {RIGHT}", field(5)));
+        return Err(format!("missing colon before {:?}: {RIGHT}", field(5)));
     }
     let address = match is_address {
         true => Some(address(field(0), field(3))?),
@@ -122,7 +122,8 @@ fn plain(asks: Option<Asks>) -> IpWord<'static> {
 
 fn address(ip: &str, mask: &str) -> Result<Address, String> {
     let ip = ip.parse().map_err(|_| RIGHT)?;
-    Address::new(ip, mask).ok_or_else(|| format!("bad mask {mask:?}: write 255.255.255.0 or 24"))
+    Address::new(ip, mask)
+        .ok_or_else(|| format!("bad netmask {mask:?}: expected a form such as 255.255.255.0 or 24"))
 }
 
 /// An address, or none where it is empty or all zeros.
@@ -130,7 +131,7 @@ fn optional(text: &str) -> Result<Option<IpAddr>, String> {
     if text.is_empty() {
         return Ok(None);
     }
-    let address: IpAddr = text.parse().map_err(|_| format!("{text:?} is no address; {RIGHT}"))?;
+    let address: IpAddr = text.parse().map_err(|_| format!("{text:?} is not an IP address; {RIGHT}"))?;
     Ok(Some(address).filter(|address| !address.is_unspecified()))
 }
 
@@ -142,7 +143,7 @@ fn mode(text: &str) -> Result<Option<Asks>, String> {
         "dhcp6" => Ok(Some(Asks::Dhcp6)),
         "either6" => Ok(Some(Asks::Dhcp)),
         "auto" | "auto6" | "link6" => Ok(Some(Asks::Routers)),
-        other => Err(format!("{other:?} is neither off nor dhcp, dhcp6 or auto6; {RIGHT}")),
+        other => Err(format!("{other:?} is not one of off, dhcp, dhcp6 and auto6; {RIGHT}")),
     }
 }
 
@@ -150,12 +151,14 @@ fn mtu_and_mac(fields: &[&str]) -> Result<(Option<u32>, Option<String>), String>
     let Some((mtu, mac)) = fields.split_first() else { return Ok((None, None)) };
     let mtu = match *mtu {
         "" => None,
-        bytes => Some(bytes.parse().map_err(|_| format!("bad MTU {bytes:?}: write a number of bytes"))?),
+        bytes => Some(bytes.parse().map_err(|_| format!("bad MTU {bytes:?}: expected a number of bytes"))?),
     };
     let is_byte = |part: &&str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
     match mac {
         [] | [""] => Ok((mtu, None)),
         parts if parts.len() == 6 && parts.iter().all(is_byte) => Ok((mtu, Some(parts.join(":")))),
-        parts => Err(format!("bad hardware address {:?}: write 52:54:00:12:34:56", parts.join(":"))),
+        parts => {
+            Err(format!("bad MAC address {:?}: expected a form such as 52:54:00:12:34:56", parts.join(":")))
+        }
     }
 }

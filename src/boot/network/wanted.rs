@@ -92,7 +92,9 @@ impl Wanted {
                 "bond" => wanted.bond(value),
                 "rd.route" => wanted.route(value),
                 "bridge" | "ifname" | "team" => {
-                    Err("give it by files in /etc/systemd/network, as systemd.network(5) has them".into())
+                    Err("not supported as a kernel parameter; configure it in /etc/systemd/network, \
+                         see systemd.network(5)"
+                        .into())
                 }
                 _ => Ok(()),
             };
@@ -131,7 +133,8 @@ impl Wanted {
     }
 
     fn name_server(&mut self, value: &str) -> Result<(), String> {
-        let server = value.trim_matches(['[', ']']).parse().map_err(|_| "give an address".to_owned())?;
+        let server =
+            value.trim_matches(['[', ']']).parse().map_err(|_| "expected an IP address".to_owned())?;
         self.exceeds_kernel = true;
         self.add_name_server(server);
         Ok(())
@@ -139,7 +142,8 @@ impl Wanted {
 
     /// `vlan=eth0.10:eth0`, `vlan=vlan10:eth0`.
     fn vlan(&mut self, value: &str) -> Result<(), String> {
-        const RIGHT: &str = "write vlan=eth0.10:eth0, with a number from 1 to 4094 at the end of the name";
+        const RIGHT: &str =
+            "expected vlan=eth0.10:eth0, with a VLAN ID from 1 to 4094 at the end of the name";
         let (own, on) = value.split_once(':').ok_or(RIGHT)?;
         let digits = own.len() - own.trim_end_matches(|c: char| c.is_ascii_digit()).len();
         let id = own[own.len() - digits..].parse().ok().filter(|id| (1..=4094).contains(id)).ok_or(RIGHT)?;
@@ -154,7 +158,7 @@ impl Wanted {
 
     /// `bond=bond0:eth0,eth1:mode=802.3ad,miimon=100:9000`.
     fn bond(&mut self, value: &str) -> Result<(), String> {
-        const RIGHT: &str = "write bond=bond0:eth0,eth1:mode=active-backup";
+        const RIGHT: &str = "expected bond=bond0:eth0,eth1:mode=active-backup";
         let mut fields = value.split(':');
         let own = name(fields.next().unwrap_or_default())?;
         let members =
@@ -177,7 +181,7 @@ impl Wanted {
 
     /// `rd.route=10.1.0.0/16:10.0.0.1:eth0`.
     fn route(&mut self, value: &str) -> Result<(), String> {
-        const RIGHT: &str = "write rd.route=10.1.0.0/16:10.0.0.1:eth0";
+        const RIGHT: &str = "expected rd.route=10.1.0.0/16:10.0.0.1:eth0";
         let fields = ip::fields(value);
         let (to, gateway, on) = match fields[..] {
             [to, gateway] => (to, gateway, None),
@@ -192,7 +196,10 @@ impl Wanted {
             Some(on) => self.interfaces.get_mut(on),
             None => self.interfaces.values_mut().find(|interface| reaches(interface)),
         };
-        let found = found.ok_or("no ip= gives an interface that leads there; name it, and give it an ip=")?;
+        let found = found.ok_or(
+            "no interface configured with ip= can reach the gateway; specify the route's interface \
+             and configure it with ip=",
+        )?;
         found.routes.push(route);
         Ok(())
     }

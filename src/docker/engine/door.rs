@@ -112,7 +112,7 @@ fn listen(listener: &UnixListener) -> io::Result<()> {
 fn pass(mut client: UnixStream) -> io::Result<()> {
     let Some((mut bytes, end)) = read_head(&mut client)? else { return Ok(()) };
     let Some(head) = Head::read(&bytes[..end]) else {
-        return refuse(&mut client, "400 Bad Request", "no request");
+        return refuse(&mut client, "400 Bad Request", "malformed request");
     };
     let bringing = match head.kind {
         Request::Create => {
@@ -120,7 +120,7 @@ fn pass(mut client: UnixStream) -> io::Result<()> {
                 return refuse(
                     &mut client,
                     "411 Length Required",
-                    "give a container with its Content-Length",
+                    "Content-Length is required to create a container",
                 );
             };
             let mut body = bytes.split_off(end);
@@ -172,7 +172,7 @@ fn read_head(client: &mut UnixStream) -> io::Result<Option<(Vec<u8>, usize)>> {
             return Ok(Some((bytes, end + 4)));
         }
         if bytes.len() > MOST_HEAD {
-            refuse(client, "431 Request Header Fields Too Large", "too long a head")?;
+            refuse(client, "431 Request Header Fields Too Large", "the request headers are too large")?;
             return Ok(None);
         }
     }

@@ -40,7 +40,7 @@ pub enum Error {
         said: String,
     },
     /// The API could not be served.
-    #[error("cannot serve the API")]
+    #[error("cannot serve the Docker API")]
     Serve(#[source] io::Error),
 }
 

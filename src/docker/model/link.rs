@@ -40,7 +40,9 @@ impl Link {
         };
         let Some(address) = address else {
             let (container, alias) = (&self.container, &self.alias);
-            return Err(format!("--link {container}:{alias}: {container} does not run, or has no address"));
+            return Err(format!(
+                "--link {container}:{alias}: container {container} is not running or has no IP address"
+            ));
         };
         let mut names = vec![self.alias.as_str(), self.container.as_str(), text("/Config/Hostname")];
         names.retain(|name| !name.is_empty());
@@ -117,6 +119,6 @@ mod tests {
     fn who_has_no_address_cannot_be_linked() {
         let stopped = json!({ "NetworkSettings": { "IPAddress": "", "Networks": {} } });
         let error = Link::read("redis").words(&stopped, "web").expect_err("nothing to link to");
-        assert_eq!(error, "--link redis:redis: redis does not run, or has no address");
+        assert_eq!(error, "--link redis:redis: container redis is not running or has no IP address");
     }
 }

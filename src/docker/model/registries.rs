@@ -12,13 +12,14 @@ pub const PROGRAM: Program = Program {
         setting(
             "registry-mirror",
             "",
-            "where images are asked for first: [REGISTRY=]https://HOST[:PORT], parted by commas; Docker's registry unless named",
+            "comma-separated registry mirrors, as [REGISTRY=]https://HOST[:PORT] (REGISTRY \
+             defaults to Docker Hub)",
             mirrors,
         ),
         setting(
             "insecure-registry",
             "",
-            "registries without TLS, or with a certificate that nobody signed: HOST[:PORT], parted by commas",
+            "comma-separated registries that use plain HTTP or an untrusted certificate, as HOST[:PORT]",
             registries,
         ),
     ],
@@ -49,13 +50,14 @@ fn mirror(text: &str) -> Option<(&str, &str, bool)> {
 
 fn mirrors(value: &str) -> Result<(), String> {
     let is_right = parts(value).all(|part| mirror(part).is_some());
-    let right = "give https://HOST[:PORT], for another registry than Docker's REGISTRY=https://HOST[:PORT]";
+    let right =
+        "expected https://HOST[:PORT], or REGISTRY=https://HOST[:PORT] for a registry other than Docker Hub";
     is_right.then_some(()).ok_or_else(|| right.into())
 }
 
 fn registries(value: &str) -> Result<(), String> {
     let is_registry = |place: &str| is_place(place) && !place.contains("//");
-    parts(value).all(is_registry).then_some(()).ok_or_else(|| "give HOST or HOST:PORT".into())
+    parts(value).all(is_registry).then_some(()).ok_or_else(|| "expected HOST or HOST:PORT".into())
 }
 
 /// The engine's file: containers-registries.conf(5).

@@ -194,7 +194,7 @@ impl Run {
     }
 
     fn note(&mut self, option: &Opt) {
-        self.notes.push(format!("{} has no effect here", option.word()));
+        self.notes.push(format!("{} is not supported and is ignored", option.word()));
     }
 
     /// The image that it is made from; `None` if none was named.
@@ -293,7 +293,10 @@ mod tests {
     #[test]
     fn what_has_no_effect_is_said() {
         let notes = read("--log-driver=syslog --volume-driver=local img").notes;
-        let want = ["--log-driver=syslog has no effect here", "--volume-driver=local has no effect here"];
+        let want = [
+            "--log-driver=syslog is not supported and is ignored",
+            "--volume-driver=local is not supported and is ignored",
+        ];
         assert_eq!(notes, want);
     }
 

@@ -109,7 +109,7 @@ pub fn parse(text: &str) -> Result<Url, String> {
         "https" => (true, host_and_port(rest)?),
         "unix" => (false, socket(rest)?),
         "unixs" => (true, socket(rest)?),
-        _ => return Err("give http://HOST:PORT, https://HOST:PORT or unix://SOCKET".to_owned()),
+        _ => return Err("expected http://HOST:PORT, https://HOST:PORT or unix://SOCKET".to_owned()),
     };
     Ok(Url { encrypted, address })
 }
@@ -125,7 +125,7 @@ fn host_and_port(text: &str) -> Result<Address, String> {
         let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         Some(HostPort { host: inside.unwrap_or(host).to_owned(), port: port.parse().ok()? })
     });
-    there.map(Address::Tcp).ok_or_else(|| "give http://HOST:PORT or https://HOST:PORT".to_owned())
+    there.map(Address::Tcp).ok_or_else(|| "expected http://HOST:PORT or https://HOST:PORT".to_owned())
 }
 
 fn socket(name: &str) -> Result<Address, String> {
@@ -134,12 +134,15 @@ fn socket(name: &str) -> Result<Address, String> {
     let has_user = name.split('/').next().is_some_and(|host| host.contains('@'));
     if name.is_empty() || name.contains(is_special) || has_user {
         return Err(
-            "give unix://PATH or unix://HOST:PORT, without space, ?, # or %, and no @ in HOST".to_owned()
+            "expected unix://PATH or unix://HOST:PORT, without spaces, ?, # or %, and without @ in HOST"
+                .to_owned(),
         );
     }
     match name.len() {
         ..=MAX_SOCKET_BYTES => Ok(Address::Unix(name.into())),
-        length => Err(format!("a socket's path has at most {MAX_SOCKET_BYTES} bytes, not {length}")),
+        length => {
+            Err(format!("a socket path is limited to {MAX_SOCKET_BYTES} bytes, but this one has {length}"))
+        }
     }
 }
 
@@ -149,9 +152,10 @@ mod tests {
 
     #[test]
     fn a_url_is_a_host_and_a_port_or_a_socket() {
-        let http = "give http://HOST:PORT or https://HOST:PORT";
-        let any = "give http://HOST:PORT, https://HOST:PORT or unix://SOCKET";
-        let unix = "give unix://PATH or unix://HOST:PORT, without space, ?, # or %, and no @ in HOST";
+        let http = "expected http://HOST:PORT or https://HOST:PORT";
+        let any = "expected http://HOST:PORT, https://HOST:PORT or unix://SOCKET";
+        let unix =
+            "expected unix://PATH or unix://HOST:PORT, without spaces, ?, # or %, and without @ in HOST";
         let (long, longer) = (format!("unix:///{}", "x".repeat(106)), format!("unix:///{}", "x".repeat(107)));
         #[rustfmt::skip]
         let rows = [
@@ -163,7 +167,7 @@ mod tests {
             ("unix:///run/etcd@1.sock",    Ok("plain unix /run/etcd@1.sock of localhost".to_owned())),
             ("unixs://run/etcd:1/",        Ok("encrypted unix run/etcd:1 of localhost".to_owned())),
             (&long,                        Ok(format!("plain unix /{} of localhost", "x".repeat(106)))),
-            (&longer,                      Err("a socket's path has at most 107 bytes, not 108")),
+            (&longer,                      Err("a socket path is limited to 107 bytes, but this one has 108")),
             ("http://node",                Err(http)),
             ("http://:2379",               Err(http)),
             ("http://node:99999",          Err(http)),

@@ -36,7 +36,7 @@ impl Service<Uri> for Dialer {
     fn call(&mut self, _: Uri) -> Self::Future {
         let Self { url, tls, patience } = self.clone();
         let late = move |_| {
-            let text = format!("no connection within {} ms", patience.as_millis());
+            let text = format!("connection timed out after {} ms", patience.as_millis());
             io::Error::new(io::ErrorKind::TimedOut, text)
         };
         Box::pin(async move {

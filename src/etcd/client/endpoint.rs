@@ -43,7 +43,7 @@ impl Members {
             reason: reason.to_owned(),
         };
         if endpoints.is_empty() {
-            return Err(bad("", "give at least one, as http://127.0.0.1:2379"));
+            return Err(bad("", "specify at least one endpoint, such as http://127.0.0.1:2379"));
         }
         let mut members = Vec::new();
         for text in endpoints {
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn endpoints_are_urls_or_host_and_port() {
-        let wrong = "give http://HOST:PORT or https://HOST:PORT";
+        let wrong = "expected http://HOST:PORT or https://HOST:PORT";
         #[rustfmt::skip]
         let rows = [
             ("127.0.0.1:2379",        false, Ok((false, "127.0.0.1:2379"))),

@@ -36,7 +36,7 @@ pub enum Error {
         text: String,
     },
     /// The store answered with something that the protocol does not allow.
-    #[error("the store broke the protocol: {0}")]
+    #[error("protocol error from the store: {0}")]
     Protocol(String),
 }
 

@@ -312,7 +312,7 @@ async fn keep_alive_once(caller: &Caller, id: i64) -> Result<LeaseKeepAliveRespo
             Ok(tonic::Response::new(answers.message().await?))
         })
         .await?;
-    answers.ok_or_else(|| Error::Protocol("a keep-alive got no answer".to_owned()))
+    answers.ok_or_else(|| Error::Protocol("no response to a lease keep-alive".to_owned()))
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ impl Login {
         let mut client = AuthClient::new(channel.clone());
         let token = match timeouts.ask_once(client.authenticate(question)).await {
             Ok(answer) => {
-                let bad = |_| Error::Protocol("the token is no text".to_owned());
+                let bad = |_| Error::Protocol("the auth token contains invalid characters".to_owned());
                 Token::Known(answer.token.parse().map_err(bad)?)
             }
             Err(Error::Refused { text, .. }) if text == EtcdError::AuthNotEnabled.text() => Token::NotNeeded,

@@ -34,7 +34,7 @@ impl Timeouts {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(classify(status)),
             Err(_) => Err(Error::Unavailable {
-                text: format!("no answer in {} ms", self.request.as_millis()),
+                text: format!("request timed out after {} ms", self.request.as_millis()),
                 sent: true,
             }),
         }

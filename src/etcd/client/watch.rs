@@ -144,7 +144,7 @@ impl Position {
     /// Takes one answer into account. Pure: all decisions of a watch are here.
     fn advance(&mut self, answer: WatchResponse) -> Step {
         let Some(header) = answer.header else {
-            return Step::Last(WatchItem::Refused(Error::Protocol("answer without header".into())));
+            return Step::Last(WatchItem::Refused(Error::Protocol("response without a header".into())));
         };
         // Revisions of another cluster say nothing about this one's history.
         if *self.cluster_id.get_or_insert(header.cluster_id) != header.cluster_id {

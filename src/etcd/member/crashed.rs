@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) fn crashed_copy(from: &Path, to: &Path) {
     let deadline = Instant::now() + PATIENCE;
     while !copy_of_one_moment(from, to) {
-        assert!(Instant::now() < deadline, "the files never stood still");
+        assert!(Instant::now() < deadline, "the files kept changing during the copy");
     }
 }
 

@@ -16,7 +16,8 @@ const NAME: &str = "log";
 pub enum LogDirError {
     /// It is in another place than `--wal-dir` says.
     #[error(
-        "--wal-dir: the log of {} is {}; move it, mv {} {}, or leave --wal-dir as it was",
+        "--wal-dir: the log of {} is stored in {}; move it with mv {} {}, or restore the \
+         previous --wal-dir",
         data_dir.display(), is.display(), is.display(), wanted.display()
     )]
     Elsewhere {
@@ -29,7 +30,8 @@ pub enum LogDirError {
     },
     /// It is nowhere.
     #[error(
-        "{} has a member, whose log is not in {}; mount the disk that has it, or give its folder by --wal-dir",
+        "{} contains a member whose log is missing from {}; mount the disk that holds the log, \
+         or specify its directory with --wal-dir",
         data_dir.display(), wanted.display()
     )]
     Missing {
@@ -40,8 +42,8 @@ pub enum LogDirError {
     },
     /// The place is taken.
     #[error(
-        "--wal-dir: {} is the log of a member that has another data dir; give that one by --data-dir, or another --wal-dir, \
-         or remove the log if that member is gone for good",
+        "--wal-dir: {} contains the log of a member with a different data directory; specify \
+         that --data-dir or another --wal-dir, or delete the log if that member no longer exists",
         wanted.display()
     )]
     Taken {

@@ -84,7 +84,9 @@ pub struct Start {
 pub enum StartError {
     /// The database holds entries that the log never reached.
     #[error(
-        "the log ends at index {log} but the database holds index {applied}: acknowledged entries were lost; remove this member from the cluster and add it again with an empty data dir"
+        "the raft log ends at index {log} but the database is at index {applied}: acknowledged \
+         entries were lost; remove this member from the cluster and add it again with an empty \
+         data directory"
     )]
     LogLost {
         /// Last index of the log.
@@ -94,7 +96,9 @@ pub enum StartError {
     },
     /// The log no longer has the entries the database needs next.
     #[error(
-        "the log starts after index {log} but the database holds only index {applied}: the entries between are gone; remove this member from the cluster and add it again with an empty data dir"
+        "the raft log starts after index {log} but the database is only at index {applied}: the \
+         entries in between are missing; remove this member from the cluster and add it again \
+         with an empty data directory"
     )]
     DatabaseLost {
         /// The entry before the log's first.
@@ -104,7 +108,8 @@ pub enum StartError {
     },
     /// Log and database do not belong together.
     #[error(
-        "index {index} has term {log_term} in the log and {applied_term} in the database: they are not of one member"
+        "index {index} has term {log_term} in the raft log but {applied_term} in the database: \
+         they belong to different members"
     )]
     Mixed {
         /// Applied index.
@@ -125,7 +130,10 @@ pub enum StartError {
         term: u64,
     },
     /// The log's term is older than its entries.
-    #[error("the log holds an entry of term {entry_term} but knows only term {term}: its vote was lost")]
+    #[error(
+        "the raft log contains an entry of term {entry_term} but its current term is {term}: the \
+         member's vote was lost"
+    )]
     VoteLost {
         /// Term of the last entry.
         entry_term: u64,
@@ -133,7 +141,7 @@ pub enum StartError {
         term: u64,
     },
     /// raft refused the configuration.
-    #[error("raft refused to start: {0}")]
+    #[error("cannot start raft: {0}")]
     Refused(String),
 }
 

@@ -160,21 +160,22 @@ pub enum Why {
 impl fmt::Display for Why {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::Settling => write!(out, "listening for other machines"),
+            Why::Settling => write!(out, "waiting for beacons from other machines"),
             Why::TooFew { heard, size } => write!(out, "{heard} of {size} machines are up"),
             Why::Disagreed { with } => {
-                write!(out, "machine {with} does not see the same machines yet")
+                write!(out, "machine {with} has not discovered the same machines yet")
             }
             Why::Uncommitted { by, silent_ms: None } => {
-                write!(out, "machine {by} agreed to found this cluster and was not heard since")
+                write!(out, "machine {by} agreed to bootstrap this cluster and has been unreachable since")
             }
             Why::Uncommitted { by, silent_ms: Some(ms) } => {
-                write!(out, "machine {by} has not confirmed (last heard {ms} ms ago)")
+                write!(out, "machine {by} has not confirmed (last seen {ms} ms ago)")
             }
-            Why::OthersFound => write!(out, "other machines are founding the cluster"),
+            Why::OthersFound => write!(out, "other machines are bootstrapping the cluster"),
             Why::SameId { peer_url } => write!(
                 out,
-                "the machine at {peer_url} has this machine's id; give one of them a new id (was the disk copied?)"
+                "the machine at {peer_url} has the same ID as this one; assign a new ID to one \
+                 of them (was the disk copied?)"
             ),
         }
     }

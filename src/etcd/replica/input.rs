@@ -26,7 +26,9 @@ pub enum Dropped {
 pub enum Broken {
     /// The leader was told by this member that it holds more than it does.
     #[error(
-        "this member's log ends at index {last}, but it has acknowledged index {commit} to the leader: its data was lost or is of another time; remove it from the cluster and add it again with an empty data dir"
+        "this member's raft log ends at index {last}, but it acknowledged index {commit} to the \
+         leader: its data was lost or restored from an old copy; remove it from the cluster and \
+         add it again with an empty data directory"
     )]
     LogLost {
         /// Last index of this log.

@@ -123,15 +123,16 @@ impl Air {
         };
         let Some(beacon) = decode(message).filter(|beacon| beacon.token == self.cluster) else { return };
         let why = match (found, &self.seal) {
-            (Some(Closer::AnotherKey), Some(_)) => "has another key than this machine",
-            (Some(Closer::AnotherKey), None) => "has a key, and this machine has none",
-            (Some(Closer::Nothing), Some(_)) => "has no key, and this machine has one",
+            (Some(Closer::AnotherKey), Some(_)) => "has a different cluster key than this machine",
+            (Some(Closer::AnotherKey), None) => "has a cluster key while this machine has none",
+            (Some(Closer::Nothing), Some(_)) => "has no cluster key while this machine has one",
             (Some(Closer::OurKey | Closer::Nothing) | None, _) => return,
         };
         if !self.has_told.swap(true, Ordering::Relaxed) {
             let (cluster, there) = (&self.cluster, &beacon.peer_url);
             tracing::warn!(
-                "{there} is to be of cluster {cluster}, too, and {why}; `proa-key use` gives a machine the right one"
+                "{there} is also configured for cluster {cluster}, but {why}; set the correct \
+                 key with `proa-key set`"
             );
         }
     }

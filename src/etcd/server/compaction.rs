@@ -144,7 +144,7 @@ async fn compact(node: &Node, revision: i64) {
     match node.propose_as_member(Command { op: Some(Op::Compaction(request)) }).await {
         Ok(_) => tracing::debug!("compacted history before revision {revision}"),
         Err(EtcdError::Compacted) => {}
-        Err(error) => tracing::warn!("compacting history before revision {revision}: {error}"),
+        Err(error) => tracing::warn!("cannot compact history before revision {revision}: {error}"),
     }
 }
 

@@ -43,7 +43,7 @@ pub async fn seek(
                 // Numbers in it change all the time; only the words are news.
                 let words: String = why.chars().filter(|c| !c.is_ascii_digit()).collect();
                 if words != told {
-                    tracing::info!("this machine stands by: {why}");
+                    tracing::info!("this machine is on standby: {why}");
                     told = words;
                 }
             }
@@ -70,7 +70,7 @@ pub async fn settle(node: Node, peer_urls: Vec<String>) {
             Some(_) | None => MemberChange::Promote { id: us },
         };
         if let Err(error) = node.change_members(change).await {
-            tracing::debug!("not settled yet: {error}");
+            tracing::debug!("the join request is still pending: {error}");
         }
         tokio::time::sleep(ASK_EVERY).await;
     }

@@ -37,7 +37,9 @@ pub async fn fetch(
     form: Option<String>,
     proxy: Option<&str>,
 ) -> io::Result<Answer> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {} s", PATIENCE.as_secs()));
+    let late = |_| {
+        io::Error::new(io::ErrorKind::TimedOut, format!("request timed out after {} s", PATIENCE.as_secs()))
+    };
     timeout(PATIENCE, ask(method, url, form, proxy)).await.map_err(late)?
 }
 

@@ -37,7 +37,7 @@ pub async fn answer(front: &Arc<Front>, request: Box<Request<Incoming>>) -> http
 
 /// The answer to who comes by a name that is not on `--host-whitelist`. Source: etcd's `accessController`.
 pub fn misdirected() -> http::Response<Body> {
-    text(StatusCode::MISDIRECTED_REQUEST, "this host name is not on --host-whitelist of the member\n")
+    text(StatusCode::MISDIRECTED_REQUEST, "this host name is not in the member's --host-whitelist\n")
 }
 
 async fn route(front: &Arc<Front>, request: Box<Request<Incoming>>) -> http::Response<Body> {

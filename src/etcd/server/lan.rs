@@ -154,7 +154,7 @@ pub async fn discover(config: &LanConfig) -> Result<Discovered, LanError> {
             }
             Decision::Found(founded) => {
                 tracing::info!(
-                    "founded cluster {:x} with {} members",
+                    "bootstrapped cluster {:x} with {} members",
                     founded.cluster_id,
                     founded.members.len()
                 );
@@ -162,7 +162,7 @@ pub async fn discover(config: &LanConfig) -> Result<Discovered, LanError> {
             }
             Decision::Standby(cluster) => {
                 tracing::info!(
-                    "cluster {:x} runs without this machine; passing clients on to it",
+                    "this machine is not a member of cluster {:x}; forwarding client connections to it",
                     cluster.id
                 );
                 let (clients, peers) = urls_of(founding.beacons(), &cluster);
@@ -197,8 +197,9 @@ fn announced(config: &LanConfig, node: &Node) -> Result<Cluster, LanError> {
     if config.size > 1 && node.members().len() == 1 {
         let dir = config.data_dir.display();
         tracing::warn!(
-            "this member is alone with what is in {dir}; machines without a store join it by \
-             --discovery=lan://{}?size={}. To join others instead, stop etcd, move {dir} away and start it again",
+            "running as a single-member cluster with the data in {dir}; new machines can join it \
+             with --discovery=lan://{}?size={}. To join another cluster instead, stop etcd, move \
+             {dir} away and start etcd again",
             config.cluster,
             config.size
         );
@@ -412,7 +413,7 @@ pub(crate) fn read_promise(path: &Path) -> Result<Promise, NodeError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Promise::default()),
         Err(source) => return Err(NodeError::Io { action: "read", path: path.to_owned(), source }),
     };
-    let what = "it must hold what this machine promised while the cluster was founded";
+    let what = "expected this machine's saved bootstrap state";
     let damaged = || NodeError::Damaged { path: path.to_owned(), what };
     let wire = WirePromise::decode(&bytes[..]).map_err(|_| damaged())?;
     Ok(Promise {

@@ -199,7 +199,7 @@ impl Lessor {
                 SERVICE.leases_expired.fetch_add(ids.len() as u64, Relaxed);
                 self.reconcile();
             }
-            Err(error) => tracing::warn!("{} ended leases stay for now: {error}", ids.len()),
+            Err(error) => tracing::warn!("cannot revoke {} expired leases, will retry: {error}", ids.len()),
         }
     }
 

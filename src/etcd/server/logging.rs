@@ -29,7 +29,7 @@ impl FromStr for Rotation {
 
     /// Source: the JSON names of lumberjack's `Logger`, which etcd hands the text to.
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "give {\"maxsize\": MB, \"maxage\": DAYS, \"maxbackups\": FILES}".to_owned();
+        let wrong = || "expected {\"maxsize\": MB, \"maxage\": DAYS, \"maxbackups\": FILES}".to_owned();
         let json: serde_json::Value = match text {
             "" => serde_json::json!({}),
             text => serde_json::from_str(text).map_err(|_| wrong())?,
@@ -102,11 +102,12 @@ pub fn start(settings: &Settings) -> Result<(), BadConfig> {
     let files = names.iter().any(|name| !is_stream(name));
     match rotation {
         Some(_) if !files => {
-            tracing::warn!("--enable-log-rotation has no effect: --log-outputs names no file")
+            tracing::warn!("--enable-log-rotation has no effect: --log-outputs does not include a file")
         }
         Some(Rotation { wants_gzip: true, .. }) => {
             tracing::warn!(
-                "--log-rotation-config-json: earlier log files are kept as they are, not compressed"
+                "--log-rotation-config-json: compression is not supported; rotated log files \
+                 stay uncompressed"
             );
         }
         Some(_) | None => {}

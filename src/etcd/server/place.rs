@@ -136,13 +136,15 @@ fn part_from(lan: &LanConfig, original: &Original) -> RunError {
     let what = match part(lan, original) {
         Ok(Some((id, aside))) => {
             let aside = aside.display();
-            format!("it is machine {id} from now on; the data that came with the copy are in {aside}")
+            format!("its new machine ID is {id}; the copied data was moved to {aside}")
         }
         Ok(None) => format!(
-            "it stays outside; to let it in, give it a machine id of its own and move {} away",
+            "it will not join the cluster until you assign it a new machine ID and move {} away",
             lan.data_dir.display()
         ),
-        Err(error) => format!("it stays outside, for it cannot be given an id of its own: {error}"),
+        Err(error) => {
+            format!("it cannot join the cluster, because assigning a new machine ID failed: {error}")
+        }
     };
     RunError::Copied { here: lan.peer_url.clone(), original: original.peer_url.clone(), what }
 }
@@ -151,7 +153,7 @@ fn part_from(lan: &LanConfig, original: &Original) -> RunError {
 /// and the next start does what is left.
 fn part(lan: &LanConfig, original: &Original) -> Result<Option<(MachineId, PathBuf)>, NodeError> {
     let failed =
-        |source| NodeError::Io { action: "part from the data in", path: lan.data_dir.clone(), source };
+        |source| NodeError::Io { action: "move aside the data in", path: lan.data_dir.clone(), source };
     copy::mark(&lan.data_dir, original)?;
     match take_new_id(lan.machine) {
         Ok(Some(id)) => Ok(Some((id, copy::set_aside(lan, original)?))),
@@ -213,7 +215,7 @@ async fn register(
     match discover(&registry, &myself).await {
         Ok(Cluster(members)) => Ok(Place::Member(Bootstrap::New { token, members })),
         Err(DiscoveryError::Full(Full(Cluster(members)))) if fallback == Fallback::Proxy => {
-            tracing::info!("discovery: the cluster is full; passing clients on to it");
+            tracing::info!("discovery: the cluster is full; forwarding client connections to it");
             Ok(standby(members.into_values().flatten().collect(), peer_tls, REFRESH))
         }
         Err(error) => Err(error.into()),

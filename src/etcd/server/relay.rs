@@ -110,7 +110,7 @@ async fn pass_on(
         lost.lock().remove(url);
         return forward(client, member).await;
     }
-    tracing::warn!("no member of the cluster takes a connection ({} known)", urls.len());
+    tracing::warn!("cannot connect to any member of the cluster ({} known)", urls.len());
     Ok(())
 }
 
@@ -196,7 +196,7 @@ fn ask_any(peer_urls: &[String], tls: Option<&ClientTls>) -> Option<(Vec<String>
                     return Some((clients, peers));
                 }
             }
-            Err(error) => tracing::warn!("proxy: {url} does not say who the members are: {error}"),
+            Err(error) => tracing::warn!("proxy: cannot get the member list from {url}: {error}"),
         }
     }
     None
@@ -211,30 +211,40 @@ pub const GATEWAY: Program = Program {
         setting(
             "endpoints",
             "127.0.0.1:2379",
-            "members to pass connections on to: HOST:PORT,HOST:PORT",
+            "comma-separated members to forward connections to, as HOST:PORT",
             endpoints,
         ),
-        setting("listen-addr", "127.0.0.1:23790", "where to listen: HOST:PORT", listen_address),
+        setting("listen-addr", "127.0.0.1:23790", "address to listen on, HOST:PORT", listen_address),
         setting(
             "retry-delay",
             "1m0s",
-            "how long a member that takes no connection is left alone",
+            "delay before retrying a member after a failed connection",
             checks::duration,
         ),
         setting(
             "discovery-srv",
             "",
-            "pass on to the members that the SRV records _etcd-client[-ssl]._tcp of this domain name",
+            "discover the members from the _etcd-client[-ssl]._tcp SRV records of this domain",
             domain,
         ),
-        setting("discovery-srv-name", "", "by _etcd-client[-ssl]-NAME._tcp instead", label),
+        setting(
+            "discovery-srv-name",
+            "",
+            "look up _etcd-client[-ssl]-NAME._tcp instead of _etcd-client[-ssl]._tcp",
+            label,
+        ),
         setting(
             "trusted-ca-file",
             "",
-            "members found by records must show a certificate of these CAs for the domain",
+            "CA bundle used to verify that discovered members have a certificate for the domain",
             checks::any,
         ),
-        switch("insecure-discovery", "false", "or need not", checks::boolean),
+        switch(
+            "insecure-discovery",
+            "false",
+            "accept discovered members without verifying their certificates",
+            checks::boolean,
+        ),
     ],
 };
 
@@ -255,7 +265,7 @@ fn listen_address(value: &str) -> Result<(), String> {
         None => value.parse(),
     }
     .map(drop)
-    .map_err(|_| "give an IP address and a port, such as 127.0.0.1:23790".to_owned())
+    .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:23790".to_owned())
 }
 
 /// `etcd gateway ...`: passes connections on until it is told to stop.
@@ -269,7 +279,7 @@ pub fn gateway(args: &[String]) -> ExitCode {
             return ExitCode::SUCCESS;
         }
         (_, None) => {
-            eprintln!("etcd: give etcd gateway start [flags]");
+            eprintln!("etcd: usage: etcd gateway start [flags]");
             return ExitCode::FAILURE;
         }
     };
@@ -326,7 +336,7 @@ async fn targets(settings: &Settings) -> Result<(Vec<String>, Rules), String> {
         _ => records::find(&records).await?,
     };
     for why in &rejected {
-        tracing::warn!("gateway: not passing connections on to a discovered endpoint: {why}");
+        tracing::warn!("gateway: ignoring a discovered endpoint: {why}");
     }
     let mut urls: Vec<String> = found.iter().map(|endpoint| endpoint.url.clone()).collect();
     if urls.is_empty() {

@@ -73,7 +73,7 @@ pub enum RunError {
         source: std::io::Error,
     },
     /// The data dir is that of a member that runs elsewhere.
-    #[error("this machine, {here}, is a copy of the one at {original}, which runs: {what}")]
+    #[error("this machine ({here}) is a clone of the running machine at {original}: {what}")]
     Copied {
         /// This member's peer URL.
         here: String,
@@ -149,7 +149,7 @@ fn stop(runtime: Runtime, node: Option<Node>) {
     let begun = Instant::now();
     runtime.shutdown_timeout(STOP_PATIENCE);
     if begun.elapsed() >= STOP_PATIENCE {
-        tracing::warn!("stopping with reads that have not ended");
+        tracing::warn!("shutting down with reads still in progress");
     }
     if let Some(node) = node {
         crate::ending::stop_node(node);
@@ -169,7 +169,10 @@ fn machine() -> Result<Machine, RunError> {
         Some(pass) => {
             let file = pass.file().to_owned();
             if std::fs::metadata(&file).is_ok_and(|found| found.mode() & 0o077 != 0) {
-                tracing::warn!("others than root may read {}: `chmod 600` ends that", file.display());
+                tracing::warn!(
+                    "{} is readable by users other than root; fix this with `chmod 600`",
+                    file.display()
+                );
             }
             Some(KeyFile { takes_open: read_keys(&file)?.takes_open, file })
         }
@@ -276,7 +279,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         }
         stopped = status.wait_for(|status| status.stopped.is_some()) => {
             let why = stopped.ok().and_then(|status| status.stopped.clone());
-            Err(RunError::Stopped(why.unwrap_or_else(|| "the node has ended".into())))
+            Err(RunError::Stopped(why.unwrap_or_else(|| "the raft node exited".into())))
         }
     }
 }
@@ -288,7 +291,7 @@ async fn drain(node: &Node, end: &End, mut served: JoinSet<()>) {
     // Another leader agrees on what waits here, so both go on at the same time.
     let (_, drained) = tokio::join!(node.hand_over(), tokio::time::timeout(DRAIN_PATIENCE, all));
     if drained.is_err() {
-        tracing::warn!("stopping with connections of clients that have not ended");
+        tracing::warn!("shutting down with client connections still open");
     }
 }
 
@@ -324,7 +327,7 @@ fn lan_config(config: &Config, machine: &Machine) -> Result<Option<LanConfig>, R
 
 async fn announce(lan: LanConfig, node: Node) {
     if let Err(error) = lan::announce(lan, node).await {
-        tracing::warn!("telling others this member's addresses: {error}");
+        tracing::warn!("cannot publish this member's client URLs: {error}");
     }
 }
 
@@ -336,8 +339,9 @@ struct Signals {
 
 impl Signals {
     fn new() -> Result<Self, RunError> {
-        let listen =
-            |kind| signal(kind).map_err(|source| RunError::System { what: "listening to signals", source });
+        let listen = |kind| {
+            signal(kind).map_err(|source| RunError::System { what: "installing signal handlers", source })
+        };
         Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
     }
 
@@ -426,7 +430,7 @@ impl EventSink for Announcer {
 /// answers, not a cluster.
 pub(crate) fn tell_systemd() {
     if let Err(error) = proa_base::notify::notify("READY=1") {
-        tracing::warn!("telling systemd: {error}");
+        tracing::warn!("cannot notify systemd: {error}");
     }
 }
 

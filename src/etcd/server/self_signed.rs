@@ -59,8 +59,9 @@ fn is_good(files: &SelfSigned, validity: Duration) -> bool {
 }
 
 fn sign(hosts: &[String], validity: Duration) -> Result<(String, String), TlsError> {
-    let bad =
-        |error: rcgen::Error| TlsError::Setting(format!("cannot make a self-signed certificate: {error}"));
+    let bad = |error: rcgen::Error| {
+        TlsError::Setting(format!("cannot generate a self-signed certificate: {error}"))
+    };
     let mut params = CertificateParams::new(hosts.to_vec()).map_err(bad)?;
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::OrganizationName, "etcd");

@@ -144,7 +144,7 @@ async fn keep_alarms(space: Arc<Space>, node: Node) {
         let Ok((raiser, orphaned)) = raised.await else { return };
         let (low, own_id) = (space.exhausted.load(Ordering::Relaxed), node.now().member_id);
         if must_change(raiser, low) && set_alarm(&node, own_id, low).await {
-            tracing::warn!("alarm NOSPACE is {}", if low { "raised" } else { "cleared" });
+            tracing::warn!("alarm NOSPACE {}", if low { "raised" } else { "cleared" });
         }
         for member_id in orphaned {
             if !low && set_alarm(&node, member_id, false).await {

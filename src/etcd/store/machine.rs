@@ -85,7 +85,7 @@ pub enum Reply {
 
 /// A stored entry that this crate did not write, or not like this.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the store's {what} under {} cannot be read", key.escape_ascii())]
+#[error("cannot decode the store's {what} at key {}", key.escape_ascii())]
 pub struct Corrupt {
     /// What should have been there.
     pub what: &'static str,

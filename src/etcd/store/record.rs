@@ -139,7 +139,7 @@ impl Head {
                 revision: i64::from_be_bytes(revision),
                 compact_revision: i64::from_be_bytes(compact_revision),
             }),
-            ([_, _, ..], _) => Err("head (a later version wrote it)"),
+            ([_, _, ..], _) => Err("head (written by a newer version)"),
             _ => Err("head"),
         }
     }

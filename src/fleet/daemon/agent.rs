@@ -149,7 +149,7 @@ impl Agent {
                 Err(error) => {
                     let text = proa_base::cli::chain(&error);
                     if trouble.as_ref() != Some(&text) {
-                        tracing::warn!("{text}; units stay as they are, trying again");
+                        tracing::warn!("{text}; leaving units unchanged and retrying");
                         trouble = Some(text);
                     }
                     false
@@ -256,7 +256,7 @@ impl Agent {
             }
             let refusal = self.failures.get(name).map(|failure| failure.text.clone());
             let complaint =
-                || self.complaints.get(name)?.1.as_ref().map(|text| format!("systemd says: {text}"));
+                || self.complaints.get(name)?.1.as_ref().map(|text| format!("systemd error: {text}"));
             let refusal = refusal.or_else(complaint);
             let want = desired.and_then(|desired| desired.get(name));
             let report = agent::report(have, want, &words[0], &words[1], seen.1, refusal);
@@ -320,10 +320,10 @@ impl Agent {
                 }
             }
             match self.act(&action, schedule, on_disk).await {
-                Ok(()) => tracing::info!("{action:?} because {why:?}"),
+                Ok(()) => tracing::info!("{action:?} (reason: {why:?})"),
                 Err(error @ Error::Systemd(systemd::Error::Unavailable { .. })) => return Err(error),
                 Err(error) => {
-                    tracing::warn!("{action:?} because {why:?} failed: {error}");
+                    tracing::warn!("{action:?} (reason: {why:?}) failed: {error}");
                     let Some(unit) = unit else { return Err(error) };
                     self.note_failure(&unit, schedule.units.get(&unit), &action, &error);
                     skipped.insert(unit);
@@ -413,7 +413,7 @@ impl Agent {
     async fn unlink(&mut self, name: &UnitName) -> Result<(), Error> {
         match self.systemd.disable(name.as_str()).await {
             Err(systemd::Error::Refused { text, .. }) => {
-                tracing::debug!("{name} had no links: {text}");
+                tracing::debug!("{name} had no symlinks to remove: {text}");
                 Ok(())
             }
             other => Ok(other?),

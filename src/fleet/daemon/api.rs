@@ -272,7 +272,7 @@ impl Api {
         let cluster = Cluster::from_entries(entries);
         let unit = cluster.known_unit(name);
         if unit.is_none() && cluster.units().contains_key(name) {
-            return Err(ApiError::new(500, format!("the record of {name} in the registry cannot be read")));
+            return Err(ApiError::new(500, format!("cannot parse the registry record of {name}")));
         }
         let states = cluster.states().get(name).into_iter().flat_map(BTreeMap::values);
         Ok(Existing { unit, read_at, is_dead: unit.is_some_and(|unit| is_dead(&unit, states)) })
@@ -414,7 +414,8 @@ impl Api {
         let record = cluster.machines().get(&machine).cloned().flatten();
         let address = record.and_then(|record| record.api).ok_or_else(|| {
             let text = format!(
-                "unit {name} is on machine {machine}, which offers no API; start its fleetd with --listen"
+                "unit {name} is on machine {machine}, whose API is not reachable over the \
+                 network; set fleet.listen= on that machine"
             );
             ApiError::new(502, text)
         })?;
@@ -443,7 +444,7 @@ impl Api {
 /// The machine to ask about a unit: one that is alive.
 fn holder(cluster: &Cluster, name: &UnitName) -> Result<MachineId, ApiError> {
     let mut machines = cluster.machines_of(name).filter(|machine| cluster.machines().contains_key(machine));
-    machines.next().ok_or_else(|| ApiError::new(404, format!("unit {name} is on no machine")))
+    machines.next().ok_or_else(|| ApiError::new(404, format!("unit {name} is not scheduled on any machine")))
 }
 
 fn states_prefix() -> String {
@@ -461,7 +462,7 @@ fn is_json(request: &Request<Incoming>) -> Result<(), ApiError> {
 fn no_store(error: StoreError) -> ApiError {
     match error {
         StoreError::Unavailable { .. } => ApiError::new(503, error.to_string()),
-        other => ApiError::new(500, format!("the store refused: {other}")),
+        other => ApiError::new(500, format!("the store rejected the request: {other}")),
     }
 }
 
@@ -470,7 +471,7 @@ fn broken(error: std::io::Error) -> ApiError {
 }
 
 fn contended(name: &str) -> ApiError {
-    ApiError::new(503, format!("{name} is being changed by others, try again"))
+    ApiError::new(503, format!("{name} is being modified concurrently; try again"))
 }
 
 fn text(body: Body) -> Response<Body> {

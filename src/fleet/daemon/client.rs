@@ -58,7 +58,7 @@ impl Endpoint {
 
 /// A text that is no [`Endpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bad endpoint {0:?}: give unix:///PATH, http://HOST:PORT or https://HOST:PORT")]
+#[error("bad endpoint {0:?}: expected unix:///PATH, http://HOST:PORT or https://HOST:PORT")]
 pub struct BadEndpoint(String);
 
 impl FromStr for Endpoint {
@@ -109,7 +109,7 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// No answer in time.
-    #[error("fleetd at {endpoint} gave no answer in {} s", waited.as_secs_f64())]
+    #[error("fleetd at {endpoint} did not respond within {} s", waited.as_secs_f64())]
     Late {
         /// Who was asked.
         endpoint: Endpoint,

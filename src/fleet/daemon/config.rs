@@ -30,32 +30,67 @@ pub const PROGRAM: Program = Program {
     cmdline: "fleet",
     env: "FLEET",
     settings: &[
-        setting("etcd-servers", "http://127.0.0.1:2379", "members of the store, parted by commas", servers),
-        setting("etcd-cafile", "", "members must have a certificate of these CAs", checks::any),
-        setting("etcd-certfile", "", "our certificate for the store, with its chain", checks::any),
-        setting("etcd-keyfile", "", "the key of etcd-certfile", checks::any),
-        setting("etcd-key-prefix", "/proa/fleet/", "where the registry lives in the store", prefix),
-        setting("etcd-request-timeout", "5", "seconds to wait for the store", seconds),
-        setting("engine-reconcile-interval", "2.0", "seconds between two looks of the engine", seconds),
-        setting("agent-ttl", "30s", "how long a machine that does not answer counts as alive", ttl),
-        setting("public-ip", "", "address to tell others (default: found out)", ip),
-        setting("metadata", "", "what units can ask for: key=value,key=value", metadata),
-        setting("units-directory", "/run/fleet/units/", "where unit files are written", absolute),
+        setting("etcd-servers", "http://127.0.0.1:2379", "comma-separated client URLs of the store", servers),
+        setting("etcd-cafile", "", "CA bundle used to verify the members' certificates", checks::any),
+        setting(
+            "etcd-certfile",
+            "",
+            "client certificate file for the store, including its chain",
+            checks::any,
+        ),
+        setting("etcd-keyfile", "", "private key file for etcd-certfile", checks::any),
+        setting("etcd-key-prefix", "/proa/fleet/", "key prefix of the unit registry in the store", prefix),
+        setting("etcd-request-timeout", "5", "timeout for requests to the store, in seconds", seconds),
+        setting("engine-reconcile-interval", "2.0", "interval between scheduler runs, in seconds", seconds),
+        setting(
+            "agent-ttl",
+            "30s",
+            "TTL of the machine's lease, after which an unresponsive machine is considered dead",
+            ttl,
+        ),
+        setting(
+            "public-ip",
+            "",
+            "IP address to advertise to the cluster (default: detected automatically)",
+            ip,
+        ),
+        setting(
+            "metadata",
+            "",
+            "machine metadata for MachineMetadata= in units: key=value,key=value",
+            metadata,
+        ),
+        setting("units-directory", "/run/fleet/units/", "directory for unit files", absolute),
         setting("listen", "", "also serve the API on this TCP address, HOST:PORT", listen),
-        setting("advertise", "", "API address to tell the other machines (default: from listen)", listen),
-        setting("socket", "/run/fleet.sock", "path of the API's socket; empty for none", socket),
-        setting("machine-id", "", "this machine's id (default: /etc/machine-id)", machine_id),
-        setting("token-limit", "100", "entries of one page of the API", token_limit),
-        setting("verbosity", "0", "0: what happens; 1 and more: every step", checks::number),
-        switch("systemd-user", "false", "run units in the user's systemd", checks::boolean),
-        switch("disable-engine", "false", "never decide for the cluster", checks::boolean),
-        switch("disable-watches", "false", "look at intervals only, do not watch the store", checks::boolean),
+        setting(
+            "advertise",
+            "",
+            "API address to advertise to other machines (default: derived from listen)",
+            listen,
+        ),
+        setting(
+            "socket",
+            "/run/fleet.sock",
+            "path of the API's Unix socket; an empty value disables it",
+            socket,
+        ),
+        setting("machine-id", "", "ID of this machine (default: read from /etc/machine-id)", machine_id),
+        setting("token-limit", "100", "maximum number of entries per page in API responses", token_limit),
+        setting(
+            "verbosity",
+            "0",
+            "log verbosity: 0 for events, 1 or higher for debug messages",
+            checks::number,
+        ),
+        switch("systemd-user", "false", "run units in the user's systemd instance", checks::boolean),
+        switch("disable-engine", "false", "never run the scheduler on this machine", checks::boolean),
+        switch("disable-watches", "false", "poll the store instead of watching it", checks::boolean),
         // No meaning here; files of the original's users have them.
-        switch("verify-units", "false", "accepted and not used", checks::any),
-        setting("authorized-keys-file", "", "accepted and not used", checks::any),
-        switch("enable-grpc", "false", "accepted and not used", checks::any),
-        setting("etcd-username", "", "accepted empty: members know this machine by etcd-certfile", no_name),
-        setting("etcd-password", "", "accepted empty", no_name),
+        switch("verify-units", "false", "accepted for compatibility and ignored", checks::any),
+        setting("authorized-keys-file", "", "accepted for compatibility and ignored", checks::any),
+        switch("enable-grpc", "false", "accepted for compatibility and ignored", checks::any),
+        setting("etcd-username", "", "must be empty; fleetd authenticates with etcd-certfile", no_name),
+        setting("etcd-password", "", "must be empty; fleetd does not use password authentication", no_name),
     ],
 };
 
@@ -106,7 +141,7 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum BadConfig {
     /// A certificate without its key, or the other way round.
-    #[error("{given} needs {missing} too")]
+    #[error("{given} requires {missing}")]
     NoPair {
         /// What was given.
         given: &'static str,
@@ -138,7 +173,7 @@ pub enum BadConfig {
         source: std::io::Error,
     },
     /// Nobody said who this machine is.
-    #[error("{path} holds no machine id ({reason}); give --machine-id")]
+    #[error("{path} does not contain a valid machine ID ({reason}); specify --machine-id")]
     NoMachineId {
         /// Where it was looked for.
         path: &'static str,
@@ -283,14 +318,16 @@ fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
             Some((key, value)) if !key.trim().is_empty() && !value.trim().is_empty() => {
                 out.insert(key.trim().to_owned(), value.trim().to_owned());
             }
-            Some(_) | None => return Err(format!("{item:?} is no pair; give key=value,key=value")),
+            Some(_) | None => {
+                return Err(format!("{item:?} is not a key=value pair; expected key=value,key=value"));
+            }
         }
     }
     Ok(out)
 }
 
 fn servers(value: &str) -> Result<(), String> {
-    let right = "give http://HOST:PORT or https://HOST:PORT, parted by commas".to_owned();
+    let right = "expected a comma-separated list of http://HOST:PORT or https://HOST:PORT".to_owned();
     let good = |url: &String| {
         url.strip_prefix("http://")
             .or_else(|| url.strip_prefix("https://"))
@@ -303,13 +340,13 @@ fn servers(value: &str) -> Result<(), String> {
 
 fn prefix(value: &str) -> Result<(), String> {
     let good = value.starts_with('/') && value.len() > 1;
-    good.then_some(()).ok_or_else(|| "give a path that starts with /".into())
+    good.then_some(()).ok_or_else(|| "expected a path that starts with /".into())
 }
 
 fn seconds(value: &str) -> Result<(), String> {
     match value.parse::<f64>() {
         Ok(number) if (0.05..=3600.0).contains(&number) => Ok(()),
-        Ok(_) | Err(_) => Err("give seconds from 0.05 to 3600, such as 2.0".into()),
+        Ok(_) | Err(_) => Err("expected a number of seconds from 0.05 to 3600, such as 2.0".into()),
     }
 }
 
@@ -318,13 +355,13 @@ fn seconds(value: &str) -> Result<(), String> {
 fn ttl(value: &str) -> Result<(), String> {
     match duration::parse(value) {
         Ok(ttl) if (2..=3600).contains(&ttl.as_secs()) => Ok(()),
-        Ok(_) | Err(_) => Err("give a time from 2s to 1h, such as 30s".into()),
+        Ok(_) | Err(_) => Err("expected a duration from 2s to 1h, such as 30s".into()),
     }
 }
 
 fn ip(value: &str) -> Result<(), String> {
     let good = value.is_empty() || value.parse::<IpAddr>().is_ok();
-    good.then_some(()).ok_or_else(|| "give an IP address".into())
+    good.then_some(()).ok_or_else(|| "expected an IP address".into())
 }
 
 fn metadata(value: &str) -> Result<(), String> {
@@ -332,18 +369,18 @@ fn metadata(value: &str) -> Result<(), String> {
 }
 
 fn no_name(value: &str) -> Result<(), String> {
-    let right = "leave it empty; the store's users are known by their certificates: give etcd-certfile";
+    let right = "password authentication is not supported; leave this empty and set etcd-certfile";
     value.is_empty().then_some(()).ok_or_else(|| right.into())
 }
 
 fn absolute(value: &str) -> Result<(), String> {
-    value.starts_with('/').then_some(()).ok_or_else(|| "give a path that starts with /".into())
+    value.starts_with('/').then_some(()).ok_or_else(|| "expected a path that starts with /".into())
 }
 
 fn socket(value: &str) -> Result<(), String> {
     // Source: unix(7), sun_path.
     let good = value.is_empty() || (value.starts_with('/') && value.len() < 108);
-    good.then_some(()).ok_or_else(|| "give a path that starts with /, of at most 107 bytes".into())
+    good.then_some(()).ok_or_else(|| "expected an absolute path of at most 107 bytes".into())
 }
 
 fn listen(value: &str) -> Result<(), String> {
@@ -351,7 +388,7 @@ fn listen(value: &str) -> Result<(), String> {
         || value
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0));
-    good.then_some(()).ok_or_else(|| "give HOST:PORT, such as 0.0.0.0:49153".into())
+    good.then_some(()).ok_or_else(|| "expected HOST:PORT, such as 0.0.0.0:49153".into())
 }
 
 fn machine_id(value: &str) -> Result<(), String> {
@@ -364,7 +401,7 @@ fn machine_id(value: &str) -> Result<(), String> {
 fn token_limit(value: &str) -> Result<(), String> {
     match value.parse::<u16>() {
         Ok(1..) => Ok(()),
-        Ok(0) | Err(_) => Err("give a whole number from 1 to 65535".into()),
+        Ok(0) | Err(_) => Err("expected a whole number from 1 to 65535".into()),
     }
 }
 
@@ -396,16 +433,16 @@ mod tests {
     fn bad_values_are_named_with_what_is_right() {
         #[rustfmt::skip]
         let cases = [
-            ("--etcd-servers=localhost",  "--etcd-servers: bad value \"localhost\": give http://HOST:PORT or https://HOST:PORT, parted by commas"),
-            ("--etcd-servers=http://a:0", "--etcd-servers: bad value \"http://a:0\": give http://HOST:PORT or https://HOST:PORT, parted by commas"),
-            ("--agent-ttl=30",            "--agent-ttl: bad value \"30\": give a time from 2s to 1h, such as 30s"),
-            ("--agent-ttl=1s",            "--agent-ttl: bad value \"1s\": give a time from 2s to 1h, such as 30s"),
-            ("--public-ip=me",            "--public-ip: bad value \"me\": give an IP address"),
-            ("--metadata=a",              "--metadata: bad value \"a\": \"a\" is no pair; give key=value,key=value"),
-            ("--listen=49153",            "--listen: bad value \"49153\": give HOST:PORT, such as 0.0.0.0:49153"),
-            ("--machine-id=x",            "--machine-id: bad value \"x\": a machine id is 32 lower-case hex digits, not all zero"),
-            ("--etcd-request-timeout=0",  "--etcd-request-timeout: bad value \"0\": give seconds from 0.05 to 3600, such as 2.0"),
-            ("--token-limit=0",           "--token-limit: bad value \"0\": give a whole number from 1 to 65535"),
+            ("--etcd-servers=localhost",  "--etcd-servers: bad value \"localhost\": expected a comma-separated list of http://HOST:PORT or https://HOST:PORT"),
+            ("--etcd-servers=http://a:0", "--etcd-servers: bad value \"http://a:0\": expected a comma-separated list of http://HOST:PORT or https://HOST:PORT"),
+            ("--agent-ttl=30",            "--agent-ttl: bad value \"30\": expected a duration from 2s to 1h, such as 30s"),
+            ("--agent-ttl=1s",            "--agent-ttl: bad value \"1s\": expected a duration from 2s to 1h, such as 30s"),
+            ("--public-ip=me",            "--public-ip: bad value \"me\": expected an IP address"),
+            ("--metadata=a",              "--metadata: bad value \"a\": \"a\" is not a key=value pair; expected key=value,key=value"),
+            ("--listen=49153",            "--listen: bad value \"49153\": expected HOST:PORT, such as 0.0.0.0:49153"),
+            ("--machine-id=x",            "--machine-id: bad value \"x\": a machine ID must be 32 lowercase hexadecimal digits, not all zero"),
+            ("--etcd-request-timeout=0",  "--etcd-request-timeout: bad value \"0\": expected a number of seconds from 0.05 to 3600, such as 2.0"),
+            ("--token-limit=0",           "--token-limit: bad value \"0\": expected a whole number from 1 to 65535"),
             ("--verify=1",                "unknown flag --verify; did you mean --verify-units?"),
         ];
         for (args, want) in cases {
@@ -440,7 +477,7 @@ mod tests {
             assert_eq!(settings.get(name), want, "{text}");
         }
         let refusal = PROGRAM.settle(&[], &|_| None, &[], &read_file("etcd_username=core")).unwrap_err();
-        assert!(refusal.to_string().contains("give etcd-certfile"), "{refusal}");
+        assert!(refusal.to_string().contains("set etcd-certfile"), "{refusal}");
     }
 
     #[test]

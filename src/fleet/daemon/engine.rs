@@ -52,14 +52,14 @@ pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<
         watchdog::progress(FOLLOW.max(config.reconcile_interval));
         match elect(&store, &config, ttl, &lease).await {
             Ok(Some((id, term))) => {
-                tracing::info!("this machine decides for the cluster, term {}", term.0);
+                tracing::info!("this machine is now the cluster's scheduler, term {}", term.0);
                 tokio::select! {
                     () = membership::keep(&store, id, ttl) => {}
                     () = watchdog::nested("scheduler", decide(&store, &config, term)) => {}
                     () = original::tell(&config) => {}
                 }
                 lease.send_replace(None);
-                tracing::info!("this machine no longer decides for the cluster");
+                tracing::info!("this machine is no longer the cluster's scheduler");
             }
             Ok(None) => {}
             Err(error) => {
@@ -121,7 +121,7 @@ async fn decide(store: &Store, config: &Config, term: Revision) {
             Err(error) => {
                 // Suspicion starts over: while the store was silent nobody could be heard.
                 memory = Memory::default();
-                tracing::warn!("engine: {error}; nothing is decided until the store answers");
+                tracing::warn!("engine: {error}; scheduling is paused until the store responds");
                 sleep(RETRY_PAUSE).await;
             }
         }
@@ -150,7 +150,7 @@ impl Reign<'_> {
         let changes = self.store.watch(PREFIX, snapshot.revision);
         let cluster = Cluster::from_entries(snapshot.entries);
         for (key, problem) in cluster.garbage() {
-            tracing::warn!("engine: {key} in the registry cannot be read: {problem}");
+            tracing::warn!("engine: cannot parse registry key {key}: {problem}");
         }
         let mut picture = Picture { cluster, seen: snapshot.revision, changes };
         let until =
@@ -191,7 +191,7 @@ impl Reign<'_> {
         picture: &mut Picture,
     ) -> Result<Option<Ended>, Error> {
         for (decision, why) in decisions {
-            tracing::info!("engine: {decision:?} because {why:?}");
+            tracing::info!("engine: {decision:?} (reason: {why:?})");
         }
         let mut newest = picture.seen;
         for txn in engine::commit(self.term, decisions) {

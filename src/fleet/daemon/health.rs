@@ -127,9 +127,9 @@ impl Monitor {
 
 fn log_change(before: Option<&Degradation>, now: Option<&Degradation>) {
     match now {
-        None => tracing::info!("this machine has recovered and takes units again"),
+        None => tracing::info!("this machine has recovered and accepts units again"),
         Some(now) if before.is_some_and(|before| before.reason == now.reason) => {}
-        Some(now) => tracing::warn!("this machine is degraded and takes no units: {}", now.reason),
+        Some(now) => tracing::warn!("this machine is degraded and accepts no new units: {}", now.reason),
     }
 }
 

@@ -59,8 +59,11 @@ pub fn listen_unix(path: &Path) -> Result<Listener, CannotListen> {
     let listener = bound.map_err(|error| match fs::symlink_metadata(path) {
         Ok(found) if error.kind() == ErrorKind::AddrInUse => {
             let is_socket = found.file_type().is_socket();
-            let text =
-                if is_socket { "another process listens there" } else { "it exists and is not a socket" };
+            let text = if is_socket {
+                "the socket is in use by another process"
+            } else {
+                "it exists and is not a socket"
+            };
             failed(io::Error::new(ErrorKind::AddrInUse, text))
         }
         Ok(_) | Err(_) => failed(error),
@@ -127,10 +130,10 @@ pub async fn serve<F, Fut>(
 #[derive(Debug, thiserror::Error)]
 pub enum BadBody {
     /// More than [`MAX_BODY_BYTES`].
-    #[error("the body is larger than {MAX_BODY_BYTES} bytes")]
+    #[error("the request body is larger than {MAX_BODY_BYTES} bytes")]
     TooLarge,
     /// The client stopped in the middle of it.
-    #[error("the body did not arrive")]
+    #[error("the request body was not received")]
     Lost,
 }
 

@@ -62,7 +62,8 @@ impl Output {
 /// A text that is no [`Output`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "unknown journal output {0:?}; give short, short-iso, short-precise, cat, json, verbose or with-unit"
+    "unknown journal output {0:?}; expected short, short-iso, short-precise, cat, json, verbose \
+     or with-unit"
 )]
 pub struct BadOutput(String);
 

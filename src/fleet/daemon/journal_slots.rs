@@ -39,7 +39,7 @@ pub enum Busy {
     #[error("you are reading {PER_VIEWER} journals on this machine already; close one and try again")]
     Viewer,
     /// The pool's.
-    #[error("{POOL_SIZE} journals are being read already, try again later")]
+    #[error("the limit of {POOL_SIZE} concurrent journal readers is reached; try again later")]
     Pool,
 }
 

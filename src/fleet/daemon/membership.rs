@@ -34,9 +34,9 @@ const BEATS: u32 = 3;
 enum Outside {
     #[error(transparent)]
     Store(#[from] Error),
-    #[error("the machine at {} has this machine's id and lives; is the disk of {here} a copy?", there.as_deref().unwrap_or("another address"))]
+    #[error("the running machine at {} has the same ID as this one; was the disk of {here} cloned?", there.as_deref().unwrap_or("another address"))]
     Twin { here: IpAddr, there: Option<String> },
-    #[error("its record was written by somebody else at the same time")]
+    #[error("its record was modified concurrently")]
     Contended,
 }
 
@@ -57,7 +57,7 @@ pub async fn run(
         let record = record(&config, &boot, degradation.borrow_and_update().clone());
         match register(&store, &config, &record).await {
             Ok(id) => {
-                tracing::info!("machine {} is in the cluster", config.machine_id);
+                tracing::info!("machine {} joined the cluster", config.machine_id);
                 (told, twin_since) = (None, None);
                 lease.send_replace(Some(id));
                 tokio::select! {
@@ -65,12 +65,12 @@ pub async fn run(
                     () = republish(&store, &config, record, id, &mut degradation) => {}
                 }
                 lease.send_replace(None);
-                tracing::warn!("the store has let go of this machine's lease; units stay as they are");
+                tracing::warn!("this machine's lease has expired; leaving units unchanged");
             }
             Err(error) => {
                 let reason = Some(std::mem::discriminant(&error));
                 if told != reason {
-                    tracing::warn!("cannot join the cluster, units stay as they are, trying again: {error}");
+                    tracing::warn!("cannot join the cluster; leaving units unchanged and retrying: {error}");
                     told = reason;
                 }
                 match error {
@@ -92,9 +92,9 @@ pub async fn run(
 /// Has the machine take an id of its own, where it can.
 fn part(config: &Config) {
     match take_new_id(config.machine_id) {
-        Ok(Some(id)) => tracing::warn!("this machine is a copy; it is machine {id} from now on"),
-        Ok(None) => tracing::warn!("this machine stays outside until it has a machine id of its own"),
-        Err(error) => tracing::warn!("this machine cannot be given an id of its own: {error}"),
+        Ok(Some(id)) => tracing::warn!("this machine is a clone; its new machine ID is {id}"),
+        Ok(None) => tracing::warn!("this machine will not join the cluster until it has a unique machine ID"),
+        Err(error) => tracing::warn!("cannot assign a new machine ID: {error}"),
     }
 }
 
@@ -172,14 +172,14 @@ pub(crate) async fn keep(store: &Store, lease: LeaseId, ttl: Duration) {
         match store.keep_alive(lease).await {
             Ok(true) => {
                 if !answered {
-                    tracing::info!("the store answers again");
+                    tracing::info!("the store is responding again");
                 }
                 answered = true;
             }
             Ok(false) => return,
             Err(error) => {
                 if answered {
-                    tracing::warn!("the store does not answer, units stay as they are: {error}");
+                    tracing::warn!("the store is not responding; leaving units unchanged: {error}");
                 }
                 answered = false;
             }

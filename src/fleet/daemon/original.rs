@@ -53,8 +53,8 @@ fn remark(new: &[&str]) -> String {
         count => format!(" and {count} others"),
     };
     format!(
-        "the original's registry in the store has {named}{others}, which nothing runs: hand the files to \
-         fleetctl without --driver=etcd"
+        "a CoreOS fleet registry in the store contains {named}{others}, which Proa does not run; \
+         submit the unit files with fleetctl, without --driver=etcd"
     )
 }
 

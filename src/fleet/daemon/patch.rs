@@ -25,7 +25,7 @@ impl Patch {
     /// The machine, the key and its new value, `None` to take it away.
     pub fn change(&self) -> Result<(MachineId, String, Option<String>), ApiError> {
         let bad = |text: String| ApiError::new(400, text);
-        let wrong_path = || bad(format!("bad path {:?}: give /MACHINE-ID/metadata/KEY", self.path));
+        let wrong_path = || bad(format!("bad path {:?}: expected /MACHINE-ID/metadata/KEY", self.path));
         let parts: Vec<&str> = self.path.split('/').collect();
         let ["", machine, "metadata", key] = parts.as_slice() else { return Err(wrong_path()) };
         let machine = machine.parse().map_err(|_| wrong_path())?;
@@ -37,9 +37,9 @@ impl Patch {
         });
         let value = match (self.op.as_str(), value) {
             ("add" | "replace", Some(value)) if !value.is_empty() => Some(value.clone()),
-            ("add" | "replace", _) => return Err(bad(format!("op {:?} needs a value", self.op))),
+            ("add" | "replace", _) => return Err(bad(format!("op {:?} requires a value", self.op))),
             ("remove", _) => None,
-            (other, _) => return Err(bad(format!("bad op {other:?}: give add, remove or replace"))),
+            (other, _) => return Err(bad(format!("bad op {other:?}: expected add, remove or replace"))),
         };
         // Source: RFC 6901, 4: `~1` is a slash, `~0` a tilde.
         Ok((machine, key.replace("~1", "/").replace("~0", "~"), value))

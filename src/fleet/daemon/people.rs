@@ -45,9 +45,10 @@ impl User {
     pub fn admit(&self, method: &Method, path: &str) -> Result<(), ApiError> {
         let text = match self.role {
             Some(role) if role.may_ask(*method != Method::GET) => return Ok(()),
-            Some(Role::Viewer) => "a viewer sees everything and changes nothing",
+            Some(Role::Viewer) => "permission denied: the viewer role is read-only",
             Some(_) | None => {
-                "this cluster is closed: show a file that `proa-key person` has made for a viewer or an operator"
+                "authentication required: pass a viewer's or operator's identity file with \
+                 --identity (create one with `proa-key issue`)"
             }
         };
         self.entry(method.as_str(), path).refused("permission denied");

@@ -58,7 +58,8 @@ async fn authenticate(stream: &mut UnixStream) -> io::Result<zbus::OwnedGuid> {
     let hex: String = user.bytes().map(|byte| format!("{byte:02x}")).collect();
     stream.write_all(format!("\0AUTH EXTERNAL {hex}\r\nBEGIN\r\n").as_bytes()).await?;
     let line = read_line(stream).await?;
-    let refused = || io::Error::new(io::ErrorKind::PermissionDenied, format!("refused this user: {line:?}"));
+    let refused =
+        || io::Error::new(io::ErrorKind::PermissionDenied, format!("authentication was rejected: {line:?}"));
     let guid =
         line.strip_prefix("OK ").and_then(|guid| zbus::Guid::try_from(guid).ok()).ok_or_else(refused)?;
     Ok(guid.to_owned().into())
@@ -69,7 +70,7 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<String> {
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {
         if line.len() > MAX_LINE_BYTES {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "an endless line in the handshake"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a line in the handshake is too long"));
         }
         line.push(stream.read_u8().await?);
     }

@@ -12,13 +12,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No podman.
-    #[error("a .container unit needs podman, and {} is not on this machine", .0.display())]
+    #[error(".container units require podman, but {} is missing on this machine", .0.display())]
     Missing(PathBuf),
     /// The generator was not asked.
     #[error("cannot run podman's generator: {0}")]
     Run(#[from] io::Error),
     /// It said no.
-    #[error("podman refuses the file: {0}; podman-systemd.unit(5) says what is right")]
+    #[error("podman rejected the file: {0}; see podman-systemd.unit(5)")]
     Refused(String),
 }
 
@@ -80,7 +80,7 @@ mod tests {
         let generator = Generator { program, folder: root.path().join("in"), is_user: false };
         let file = UnitFile::parse("[Container]\nImage=a\n").unwrap();
         let error = generator.generate(&"a.service".parse().unwrap(), &file).await.unwrap_err();
-        assert!(error.to_string().starts_with("a .container unit needs podman, and "), "{error}");
+        assert!(error.to_string().starts_with(".container units require podman, but "), "{error}");
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
     }
 }

@@ -71,7 +71,7 @@ async fn publish(
     for txn in report_states(machine, lease, changes.iter().map(|(name, state)| (name, state.as_ref()))) {
         // The same puts and deletes again are harmless when the outcome is not known.
         if let Err(error) = store.commit(&txn).await {
-            tracing::debug!("cannot publish states: {error}");
+            tracing::debug!("cannot publish unit states: {error}");
             return false;
         }
     }

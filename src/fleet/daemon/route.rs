@@ -96,7 +96,9 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
             | ["units" | "state" | "cordons", _]
             | ["units", _, "journal" | "status" | "restart"],
             _,
-        ) => Err(refuse(StatusCode::METHOD_NOT_ALLOWED, &format!("{method} is not possible on {path}"))),
+        ) => {
+            Err(refuse(StatusCode::METHOD_NOT_ALLOWED, &format!("method {method} is not allowed on {path}")))
+        }
         _ => Err(refuse(StatusCode::NOT_FOUND, &format!("no such path: {path}"))),
     }
 }
@@ -115,7 +117,9 @@ fn unit(name: &str) -> Result<UnitName, ApiError> {
 
 fn which(machine: &str) -> Result<Which, ApiError> {
     let id = |text: &str| text.parse().map(Which::Id);
-    let wrong = |error| bad(format!("machine {machine:?}: {error}; self is the machine that is asked"));
+    let wrong = |error| {
+        bad(format!("machine {machine:?}: {error}; use self for the machine that serves the request"))
+    };
     if machine == "self" { Ok(Which::This) } else { id(machine).map_err(wrong) }
 }
 
@@ -180,17 +184,17 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
     for (key, value) in query {
         match key.as_str() {
             "lines" => {
-                let right = || bad(format!("lines {value:?}: give a whole number up to {MAX_LINES}"));
+                let right = || bad(format!("lines {value:?}: expected a whole number up to {MAX_LINES}"));
                 request.lines = value.parse().ok().filter(|lines| *lines <= MAX_LINES).ok_or_else(right)?;
             }
             "follow" => match value.as_str() {
                 "" | "1" | "true" => request.follow = true,
                 "0" | "false" => request.follow = false,
-                _ => return Err(bad(format!("follow {value:?}: give 1 or 0"))),
+                _ => return Err(bad(format!("follow {value:?}: expected 1 or 0"))),
             },
             "output" => request.output = value.parse().map_err(|error| bad(format!("{error}")))?,
             _ => {
-                return Err(bad(format!("unknown argument {key:?}; a journal has lines, follow and output")));
+                return Err(bad(format!("unknown parameter {key:?}; expected lines, follow or output")));
             }
         }
     }
@@ -199,7 +203,7 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
 
 /// Takes percent-encoding off. Source: RFC 3986, 2.1.
 fn decode(text: &str) -> Result<String, ApiError> {
-    let wrong = || bad(format!("{text:?} is not percent-encoded text"));
+    let wrong = || bad(format!("{text:?} is not valid percent-encoded UTF-8"));
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {

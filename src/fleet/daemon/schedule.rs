@@ -62,7 +62,7 @@ pub async fn run(
             Ok(()) => quiet = false,
             Err(error) => {
                 if !quiet {
-                    tracing::warn!("cannot read the schedule, units stay as they are: {error}");
+                    tracing::warn!("cannot read the schedule; leaving units unchanged: {error}");
                 }
                 quiet = true;
                 sleep(RETRY_PAUSE).await;
@@ -78,7 +78,7 @@ enum Unread {
     Store(#[from] Error),
     /// Restored from an old copy, or another cluster: nothing it says of this
     /// machine is newer than what runs here.
-    #[error("the store went back from revision {from} to {to}; restart fleetd to take its word for it")]
+    #[error("the store's revision went back from {from} to {to}; restart fleetd to accept the older state")]
     WentBack { from: i64, to: i64 },
 }
 
@@ -149,9 +149,7 @@ async fn gather(
             Some(record) => drop(schedule.units.insert(name, record)),
             None => {
                 if !known.unreadable.contains(&name) {
-                    tracing::warn!(
-                        "{name}: its schedule or its unit file cannot be read; it is left as it is"
-                    );
+                    tracing::warn!("{name}: cannot parse its schedule or unit file; leaving it unchanged");
                 }
                 schedule.unreadable.insert(name);
             }

@@ -54,7 +54,7 @@ pub enum Failed {
     System(#[from] io::Error),
     /// A task ended, which none does: a mistake of ours. Starting anew is safe, going on with a
     /// part missing is not.
-    #[error("a part of fleetd has ended: {0}")]
+    #[error("a fleetd task exited unexpectedly: {0}")]
     Part(String),
 }
 
@@ -120,16 +120,16 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     tasks.spawn(watchdog.run());
     // Whoever started this may not listen; that changes nothing.
     let _ = proa_base::notify::notify("READY=1");
-    tracing::info!("machine {} at {} serves", config.machine_id, config.public_ip);
+    tracing::info!("started fleetd on machine {} at {}", config.machine_id, config.public_ip);
 
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         Some(ended) = tasks.join_next() => {
-            return Err(Failed::Part(ended.err().map_or_else(|| "it returned".to_owned(), |error| error.to_string())));
+            return Err(Failed::Part(ended.err().map_or_else(|| "it returned without an error".to_owned(), |error| error.to_string())));
         }
     }
-    tracing::info!("ends; units run on");
+    tracing::info!("shutting down; units keep running");
     let term = *term_seen.borrow_and_update();
     stop.send_replace(());
     // Each listener holds its receiver until its last connection is closed.

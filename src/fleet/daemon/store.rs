@@ -252,7 +252,7 @@ impl Changes {
                 Some(WatchItem::Begun { .. } | WatchItem::Progress { .. }) => {}
                 Some(WatchItem::Compacted { .. }) | None => return Change::Lost,
                 Some(WatchItem::Refused(error)) => {
-                    tracing::warn!("the store ended a watch: {error}");
+                    tracing::warn!("the store closed a watch: {error}");
                     return Change::Lost;
                 }
             }

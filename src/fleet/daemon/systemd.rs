@@ -74,7 +74,7 @@ pub struct UnitStatus {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is nobody to ask. It will be tried again.
-    #[error("systemd does not answer at {bus}: {source}")]
+    #[error("systemd is not responding at {bus}: {source}")]
     Unavailable {
         /// The socket that was tried.
         bus: Bus,
@@ -83,7 +83,7 @@ pub enum Error {
         source: Box<zbus::Error>,
     },
     /// systemd answered, and the answer is no.
-    #[error("systemd refuses {call} {subject}: {text}")]
+    #[error("systemd rejected {call} {subject}: {text}")]
     Refused {
         /// The method.
         call: &'static str,

@@ -152,7 +152,7 @@ async fn the_manager_is_asked_told_and_found_again() {
     );
 
     let error = systemd.start("none.service").await.unwrap_err();
-    assert_eq!(error.to_string(), "systemd refuses StartUnit none.service: Unit none.service not found.");
+    assert_eq!(error.to_string(), "systemd rejected StartUnit none.service: Unit none.service not found.");
 
     // The manager ends this connection; the next calls find the new one.
     systemd.start("bye.service").await.unwrap();

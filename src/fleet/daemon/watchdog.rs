@@ -51,7 +51,7 @@ impl Watchdog {
             match self.overdue(Instant::now()) {
                 None => watchdog_ping(),
                 Some(name) => {
-                    tracing::error!("the {name} loop makes no progress; systemd will restart fleetd")
+                    tracing::error!("the {name} loop is stuck; systemd will restart fleetd")
                 }
             }
             sleep(interval).await;

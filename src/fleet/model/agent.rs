@@ -368,7 +368,7 @@ pub fn report(
     let was_refused = (refusal.is_some() || is_unusable)
         && want.is_some_and(|want| want.hash == hash && want.desired == DesiredState::Launched);
     let is_launched = was_refused || have.launched.is_some_and(|launched| launched.hash == hash);
-    let problem = refusal.or_else(|| is_unusable.then(|| format!("systemd calls its file {load}")));
+    let problem = refusal.or_else(|| is_unusable.then(|| format!("systemd reports the load state {load}")));
     // What runs without a launch record is about to be adopted or is not ours.
     Some(StateRecord {
         load: load.to_owned(),

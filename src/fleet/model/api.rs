@@ -391,7 +391,7 @@ pub fn is_dead<'a>(unit: &KnownUnit, states: impl IntoIterator<Item = &'a StateR
 pub fn judge_restart(name: &UnitName, existing: Option<KnownUnit>) -> Result<Txn, ApiError> {
     let known = existing.ok_or_else(ApiError::no_such_unit)?;
     if known.record.desired == DesiredState::Inactive {
-        let text = format!("unable to restart it in state inactive; fleetctl start {name} starts it");
+        let text = format!("unable to restart a unit in state inactive; use fleetctl start {name}");
         return Err(ApiError::new(409, text));
     }
     Ok(restart_unit(name, known))

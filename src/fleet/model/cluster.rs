@@ -226,7 +226,7 @@ impl Cluster {
         known: Option<KnownUnit>,
     ) -> Result<Arc<Requirements>, String> {
         let Some(known) = known else {
-            return Err("its record in the registry is garbage".to_owned());
+            return Err("its registry record is corrupt".to_owned());
         };
         let hash = known.record.hash;
         let file = self.body(hash).ok_or_else(|| format!("its unit file {hash} is missing"))?;

@@ -49,7 +49,7 @@ pub fn cordon(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     let reason = |name| {
         let stuck = stuck.get(name).map(ToString::to_string);
         let fails = || handover::fails_on(cluster, name, *pairs.get(name)?);
-        stuck.or_else(|| Some(format!("it fails on {}, where it is to go", fails()?)))
+        stuck.or_else(|| Some(format!("it fails on its destination machine {}", fails()?)))
     };
     let remaining = units
         .filter(|(name, _)| !is_global(*name))

@@ -36,7 +36,7 @@ enum Token {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadGlob {
     /// A `[` that is never closed, is empty, or holds half a range.
-    #[error("bad character class in pattern {0:?}; right would be [a-z] or [^0-9]")]
+    #[error("bad character class in pattern {0:?}; expected a form such as [a-z] or [^0-9]")]
     Class(String),
     /// The pattern ends in a lone backslash.
     #[error("pattern {0:?} ends in a backslash; put the character to match after it")]

@@ -26,7 +26,7 @@ const MAX_RETURNED: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// Calls to systemd fail or get no response.
-    #[error("systemd does not answer")]
+    #[error("systemd is not responding")]
     Systemd,
     /// The units directory cannot be read or written; the operating system's error.
     #[error("the units directory is unusable: {0}")]

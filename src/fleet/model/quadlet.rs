@@ -38,14 +38,16 @@ pub fn is_container(name: &UnitName, file: &UnitFile) -> bool {
 pub fn check_ending(ending: &str, name: &UnitName, file: Option<&UnitFile>) -> Result<(), &'static str> {
     let starts = |file: &UnitFile| file.values("Service", "ExecStart").next().is_some();
     if OTHERS.contains(&ending) && !file.is_some_and(starts) {
-        return Err("of Quadlet's files only .container is taken, beside systemd's own units");
+        return Err(".container is the only supported Quadlet file type");
     }
     let Some(file) = file.filter(|_| ending == "container") else { return Ok(()) };
     if !is_container(name, file) {
-        return Err("a .container file has a section [Container] with Image=, and no ExecStart=");
+        return Err(
+            "a .container file must have a [Container] section with Image=, and must not have ExecStart=",
+        );
     }
     if file.values("Container", "ServiceName").next().is_some() {
-        return Err("ServiceName= is not taken: a unit is called as its file is");
+        return Err("ServiceName= is not supported: the unit is named after its file");
     }
     Ok(())
 }
@@ -83,8 +85,8 @@ pub fn service(origin: UnitHash, printed: &str, folder: &str) -> Result<String, 
     // That file is gone by now, and systemd would ask for a reload for ever.
     options.retain(|option| option.name != "SourcePath");
     if options.iter().any(|option| option.value.contains(folder)) {
-        return Err("a path in it begins with a dot, and the file's folder is on no machine; \
-                    write paths from / on"
+        return Err("relative paths are not supported, because the file's directory does not exist on the \
+             machines; use absolute paths"
             .to_owned());
     }
     let file = UnitFile::of_checked(options);
@@ -95,7 +97,7 @@ pub fn service(origin: UnitHash, printed: &str, folder: &str) -> Result<String, 
 pub fn refusal(complaints: &str, folder: &str) -> String {
     let mut texts = complaints.lines().map(|line| line.split_once("]: ").map_or(line, |(_, text)| text));
     let first = texts.find(|text| !text.starts_with("Warning") && !text.starts_with("Loading"));
-    let text = first.unwrap_or("it gives no reason");
+    let text = first.unwrap_or("no reason was reported");
     let text = text.split_once(".container\": ").map_or(text, |(_, text)| text);
     text.split(&format!(" in {folder}")).next().unwrap_or(text).to_owned()
 }
@@ -141,11 +143,11 @@ mod tests {
         #[rustfmt::skip]
         let cases = [
             ("container", "[Container]\nImage=a\n",                   ""),
-            ("container", "[Service]\nExecStart=/bin/a\n",            "a .container file has"),
-            ("container", "[Container]\nImage=a\nServiceName=b\n",    "ServiceName= is not taken"),
+            ("container", "[Service]\nExecStart=/bin/a\n",            "a .container file must have"),
+            ("container", "[Container]\nImage=a\nServiceName=b\n",    "ServiceName= is not supported"),
             ("container", "",                                         ""),
-            ("volume",    "",                                         "of Quadlet's files only"),
-            ("pod",       "[Pod]\nPublishPort=80:80\n",               "of Quadlet's files only"),
+            ("volume",    "",                                         "is the only supported Quadlet file type"),
+            ("pod",       "[Pod]\nPublishPort=80:80\n",               "is the only supported Quadlet file type"),
             ("network",   "[Service]\nExecStart=/bin/a\n",            ""),
             ("service",   "[Container]\nImage=a\n",                   ""),
         ];
@@ -192,7 +194,7 @@ mod tests {
         assert_eq!(origin("no unit file"), None);
 
         let dotted = PRINTED.replace(" -d a", " -v /run/fleet/units/.quadlet/data:/data a");
-        assert!(service(wanted, &dotted, FOLDER).unwrap_err().contains("begins with a dot"));
+        assert!(service(wanted, &dotted, FOLDER).unwrap_err().contains("relative paths are not supported"));
         assert!(service(wanted, "", FOLDER).unwrap_err().contains("no options"));
     }
 
@@ -208,7 +210,7 @@ mod tests {
              "unsupported key 'Imag' in group 'Container'"),
             (format!("{head}converting \"web.container\": requested Quadlet source data.volume was not found\n"),
              "requested Quadlet source data.volume was not found"),
-            (String::new(), "it gives no reason"),
+            (String::new(), "no reason was reported"),
         ];
         for (complaints, want) in cases {
             assert_eq!(refusal(&complaints, FOLDER), want);

@@ -71,7 +71,7 @@ impl DesiredState {
 
 /// A text that is no desired state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid value {0:?} for desiredState; right would be inactive, loaded or launched")]
+#[error("invalid value {0:?} for desiredState; expected inactive, loaded or launched")]
 pub struct BadDesiredState(pub String);
 
 impl FromStr for DesiredState {
@@ -283,7 +283,7 @@ pub enum Key {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
     /// Not one of the shapes in the table of this module.
-    #[error("no key of this registry")]
+    #[error("not a key of this registry")]
     Shape,
     /// The unit in it is none.
     #[error(transparent)]

@@ -10,16 +10,18 @@ pub fn remarks(text: &str) -> Vec<String> {
     let is_text = |line: &&str| !line.is_empty() && !line.starts_with(['#', ';']);
     let before =
         text.trim_start_matches('\u{feff}').lines().map(str::trim).take_while(|line| !line.starts_with('['));
-    let stray = before
-        .filter(is_text)
-        .map(|line| format!("{line:?} stands before the first section; nobody reads it"));
+    let stray =
+        before.filter(is_text).map(|line| format!("{line:?} precedes the first section and is ignored"));
     let cut =
         file.options().iter().filter(|option| option.name.starts_with('-') || option.name.contains(' '));
     let cut = cut.map(|option| {
         let name = &option.name;
-        format!("systemd passes over {name:?}, which is no option; does the line before it lack a backslash?")
+        format!(
+            "systemd ignores {name:?}, which is not an option; is a backslash missing from the \
+             previous line?"
+        )
     });
-    let unknown = unknown_keys(&file).map(|key| format!("{key} means nothing in [X-Fleet]"));
+    let unknown = unknown_keys(&file).map(|key| format!("unknown option {key} in [X-Fleet] is ignored"));
     stray.chain(cut).chain(unknown).collect()
 }
 
@@ -32,9 +34,9 @@ mod tests {
         #[rustfmt::skip]
         let cases = [
             ("[Service]\nExecStart=/bin/a\n[X-Fleet]\nGlobal=true\n", ""),
-            ("# a\nhello\n[Service]\nExecStart=/bin/a\n",           "\"hello\" stands before the first section; nobody reads it"),
-            ("[Service]\nExecStart=/bin/a\n  -e MODE=all b\n",      "systemd passes over \"-e MODE\", which is no option; does the line before it lack a backslash?"),
-            ("[Service]\nExecStart=/bin/a\n[X-Fleet]\nDescription=b\n", "Description means nothing in [X-Fleet]"),
+            ("# a\nhello\n[Service]\nExecStart=/bin/a\n",           "\"hello\" precedes the first section and is ignored"),
+            ("[Service]\nExecStart=/bin/a\n  -e MODE=all b\n",      "systemd ignores \"-e MODE\", which is not an option; is a backslash missing from the previous line?"),
+            ("[Service]\nExecStart=/bin/a\n[X-Fleet]\nDescription=b\n", "unknown option Description in [X-Fleet] is ignored"),
             ("no unit file",                                         ""),
         ];
         for (text, want) in cases {

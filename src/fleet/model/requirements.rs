@@ -43,7 +43,7 @@ pub struct Requirements {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequirementError {
     /// `MachineID=` wants an id, or its first digits.
-    #[error("MachineID {0:?} is no machine id; right would be the digits that list-machines shows")]
+    #[error("MachineID {0:?} is not a machine ID; use an ID from fleetctl list-machines")]
     MachineId(String),
     /// `MachineMetadata=` wants pairs.
     #[error("MachineMetadata {0:?} is not of the form key=value")]

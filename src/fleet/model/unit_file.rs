@@ -133,13 +133,13 @@ impl UnitFile {
                 continue;
             }
             let Some(section) = section else {
-                let what = format!("{} stands outside of a section", quoted(line));
+                let what = format!("{} is outside any section", quoted(line));
                 return Err(bad(place, what, "start with a section such as [Service]"));
             };
             let Folded { joined, written } = join_continued(first, &mut lines, continues);
             let Some((name, value)) = joined.split_once('=') else {
-                let what = format!("{} is no option", quoted(line));
-                return Err(bad(place, what, "options are written Name=value"));
+                let what = format!("{} is not an option", quoted(line));
+                return Err(bad(place, what, "options have the form Name=value"));
             };
             let option = option(place, section, name, value)?;
             let written = written.split_once('=').map_or("", |(_, value)| value);
@@ -159,8 +159,8 @@ impl UnitFile {
             let place = Place::Option(index + 1);
             let section = raw.section.trim();
             if section.is_empty() || section.contains(['[', ']', '\n', '\r', '\0']) {
-                let what = format!("{} is no section", quoted(section));
-                return Err(bad(place, what, "a section is a word such as Service"));
+                let what = format!("{} is not a valid section name", quoted(section));
+                return Err(bad(place, what, "expected a name such as Service"));
             }
             let terminated = terminated(&raw.value);
             let mut lines = terminated.split('\n').map(without_cr).enumerate();
@@ -183,7 +183,7 @@ impl UnitFile {
             return Err(bad(Place::Whole, "no options", right));
         }
         if options.len() > MAX_OPTIONS {
-            let what = format!("{} options are too many", options.len());
+            let what = format!("too many options ({})", options.len());
             return Err(bad(Place::Whole, what, "at most 4096 options are allowed"));
         }
         Ok(Self { options, folded })
@@ -272,7 +272,7 @@ fn check_size(size_bytes: usize) -> Result<(), UnitFileError> {
     if size_bytes <= MAX_UNIT_FILE_BYTES {
         return Ok(());
     }
-    let what = format!("{size_bytes} bytes are too many");
+    let what = format!("too large ({size_bytes} bytes)");
     Err(bad(Place::Whole, what, "at most 256 KiB are allowed"))
 }
 
@@ -295,18 +295,18 @@ fn quoted(text: &str) -> String {
 }
 
 fn section_name(line: &str, place: Place) -> Result<&str, UnitFileError> {
-    let right = "a section is a word in brackets on its own line, such as [Service]";
+    let right = "a section header is a name in brackets on its own line, such as [Service]";
     let inner = line.strip_prefix('[').unwrap_or(line);
     let Some((name, rest)) = inner.split_once(']') else {
-        return Err(bad(place, format!("{} is never closed", quoted(line)), right));
+        return Err(bad(place, format!("{} has no closing bracket", quoted(line)), right));
     };
     if !rest.is_empty() {
-        let what = format!("{} stands after the section", quoted(rest));
+        let what = format!("unexpected {} after the section header", quoted(rest));
         return Err(bad(place, what, right));
     }
     let name = name.trim();
     if name.is_empty() || name.contains(['[', '\0', '\r']) {
-        return Err(bad(place, format!("{} is no section", quoted(line)), right));
+        return Err(bad(place, format!("{} is not a valid section name", quoted(line)), right));
     }
     Ok(name)
 }
@@ -372,16 +372,16 @@ fn as_folded(written: &str, value: &str) -> Option<String> {
 fn option(place: Place, section: &str, name: &str, value: &str) -> Result<UnitOption, UnitFileError> {
     let (name, value) = (name.trim(), value.trim());
     if name.is_empty() || name.starts_with(['[', '#', ';']) || name.contains(['=', '\n', '\r', '\0']) {
-        let what = format!("{} is no name of an option", quoted(name));
-        return Err(bad(place, what, "options are written Name=value"));
+        let what = format!("{} is not a valid option name", quoted(name));
+        return Err(bad(place, what, "options have the form Name=value"));
     }
     if value.contains(['\n', '\r', '\0']) {
-        let what = format!("the value of {name} holds a line break or a zero byte");
+        let what = format!("the value of {name} contains a line break or a NUL byte");
         return Err(bad(place, what, "write the value on one line"));
     }
     if ends_in_unescaped_backslash(value) {
         let what = format!("the value of {name} ends in a backslash");
-        return Err(bad(place, what, "it would swallow the next line: write the value on one line"));
+        return Err(bad(place, what, "it would continue on the next line; write the value on one line"));
     }
     Ok(UnitOption { section: section.to_owned(), name: name.to_owned(), value: value.to_owned() })
 }
@@ -393,7 +393,7 @@ pub struct UnitHash([u8; 20]);
 
 /// A text that is no hash of a unit file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a unit hash is 40 lower-case hex digits")]
+#[error("a unit hash must be 40 lowercase hexadecimal digits")]
 pub struct BadUnitHash;
 
 impl UnitHash {

@@ -23,7 +23,7 @@ pub enum Obstacle {
     #[error("{0}")]
     Unreadable(String),
     /// Nobody is there.
-    #[error("no machine is in the cluster")]
+    #[error("the cluster has no machines")]
     NoMachine,
     /// `MachineID=`.
     #[error("machine {0} is not in the cluster")]
@@ -32,16 +32,16 @@ pub enum Obstacle {
     #[error("no machine has metadata {0}")]
     Metadata(String),
     /// `MachineOf=`.
-    #[error("no machine that would do has unit {0}, which MachineOf asks for")]
+    #[error("no eligible machine has unit {0}, which MachineOf requires")]
     Peer(UnitName),
     /// `Conflicts=`, of this unit or of the other one.
-    #[error("every machine that would do has a unit it conflicts with, such as {0}")]
+    #[error("every eligible machine has a conflicting unit, such as {0}")]
     Conflict(UnitName),
     /// `Replaces=` of the other one.
-    #[error("every machine that would do has a unit that replaces it, such as {0}")]
+    #[error("every eligible machine has a unit that replaces it, such as {0}")]
     Replaced(UnitName),
     /// Machines that are given no more units.
-    #[error("every machine that would do is cordoned, such as {machine}{}", because(.reason))]
+    #[error("every eligible machine is cordoned, such as {machine}{}", because(.reason))]
     Cordoned {
         /// One of them.
         machine: MachineId,
@@ -49,7 +49,7 @@ pub enum Obstacle {
         reason: String,
     },
     /// Machines that cannot run units.
-    #[error("every machine that would do is degraded or cordoned, such as {machine}{}", because(.reason))]
+    #[error("every eligible machine is degraded or cordoned, such as {machine}{}", because(.reason))]
     Degraded {
         /// One that is degraded.
         machine: MachineId,

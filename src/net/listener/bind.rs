@@ -60,7 +60,7 @@ impl FromStr for Listen {
             Address::Tcp(HostPort { host, port }) => {
                 let ip = match host.as_str() {
                     "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
-                    host => host.parse().map_err(|_| "give an IP address to listen on".to_owned())?,
+                    host => host.parse().map_err(|_| "specify an IP address to listen on".to_owned())?,
                 };
                 Address::Tcp(SocketAddr::new(ip, port))
             }
@@ -127,7 +127,7 @@ fn lock(folder: &Path) -> io::Result<Option<File>> {
         }
         std::thread::sleep(LOCK_PAUSE);
     }
-    Err(io::Error::other(format!("another process has {} locked", folder.display())))
+    Err(io::Error::other(format!("{} is locked by another process", folder.display())))
 }
 
 fn socket(domain: Domain) -> io::Result<socket2::Socket> {

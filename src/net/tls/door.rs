@@ -27,7 +27,8 @@ use crate::reject::{Reason, reject};
 /// 8446, section 5.1.
 pub const HANDSHAKE_RECORD: u8 = 22;
 /// What somebody hears who speaks HTTP without TLS.
-const CLOSED: &str = "this cluster is closed: speak TLS, and show a file that `proa-key person` has made";
+const CLOSED: &str = "client certificate required: use an https:// endpoint and pass --identity FILE (create one with \
+     `proa-key issue`)";
 
 /// Shakes hands with those who dial. The key is read anew when its file changes.
 #[derive(Clone, Debug)]
@@ -143,11 +144,11 @@ impl Door {
             let mut stream = TlsAcceptor::from(Arc::clone(&open.config)).accept(stream).await?;
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let guest = shown.and_then(|shown| self.guest(shown));
-            let guest = guest.ok_or_else(|| refused("its certificate names no role"))?;
+            let guest = guest.ok_or_else(|| refused("the client certificate has no role"))?;
             if !guest.may_stay() {
                 let name = guest.name.unwrap_or_default();
                 let text = format!("the client certificate of {} was revoked", name.escape_debug());
-                let advice = "ask an operator for a new identity file (`proa-key person`)";
+                let advice = "an operator can create a new identity file with `proa-key issue`";
                 reject(&mut stream, Reason::Forbidden, &format!("{text}; {advice}")).await;
                 return Err(refused(&text));
             }
@@ -176,7 +177,7 @@ impl Door {
 /// Tells a plaintext client that the cluster requires TLS, and returns the error for the log.
 pub async fn require_tls<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Error {
     reject(stream, Reason::TlsRequired, CLOSED).await;
-    refused("it does not speak TLS, and the cluster is closed")
+    refused("the client does not use TLS, but this cluster requires authentication")
 }
 
 fn refused(why: &str) -> io::Error {

@@ -19,7 +19,7 @@ pub enum TlsError {
         source: io::Error,
     },
     /// A file that holds something else.
-    #[error("{} does not hold {want}", path.display())]
+    #[error("{} does not contain {want}", path.display())]
     Content {
         /// The file.
         path: PathBuf,
@@ -45,7 +45,7 @@ pub enum TlsError {
         source: rustls::Error,
     },
     /// Nobody to trust: no CA was named and the system has none.
-    #[error("no CA to trust: none was named, and the system has none in {}", path.display())]
+    #[error("no trusted CA: none was specified, and none was found in {}", path.display())]
     NoRoots {
         /// Where they were looked for.
         path: PathBuf,
@@ -65,7 +65,7 @@ pub enum TlsError {
 }
 
 /// What is said of who answers a handshake with something else.
-const NO_TLS: &str = "it does not speak TLS: its URL may be one of http://";
+const NO_TLS: &str = "the server does not use TLS; try an http:// URL";
 
 /// Whether a handshake failed as it does with who knows nothing of TLS.
 pub(super) fn speaks_no_tls(error: &io::Error) -> bool {
@@ -108,7 +108,7 @@ pub fn in_words(error: &io::Error) -> String {
     let alert = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::AlertReceived(alert)) => format!("{alert:?}"),
         Some(_) | None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            return "it ended the connection".to_owned();
+            return "the peer closed the connection".to_owned();
         }
         Some(error) => return explain(error).map_or_else(|| error.to_string(), |(_, words)| words),
         None => return error.to_string(),

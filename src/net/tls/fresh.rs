@@ -71,7 +71,7 @@ impl<T> Fresh<T> {
                     Err(error) => {
                         let source = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
                         tracing::warn!(
-                            "changed certificates cannot be used, going on with the former ones: {error}{}",
+                            "cannot load the changed certificates, keeping the previous ones: {error}{}",
                             source.unwrap_or_default()
                         );
                     }

@@ -228,10 +228,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
 /// # Errors
 /// A file that cannot be read or holds none.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| TlsError::Content {
-        path: path.to_owned(),
-        want: "a PEM private key without a password",
-    })
+    PrivateKeyDer::from_pem_slice(&read(path)?)
+        .map_err(|_| TlsError::Content { path: path.to_owned(), want: "an unencrypted PEM private key" })
 }
 
 /// The CAs that the system trusts.
@@ -306,6 +304,6 @@ mod tests {
         assert_eq!(error.to_string(), format!("cannot read {}", path.display()));
         std::fs::write(&path, "no certificate").unwrap();
         let error = ClientTls::new(files).unwrap_err();
-        assert_eq!(error.to_string(), format!("{} does not hold a PEM certificate", path.display()));
+        assert_eq!(error.to_string(), format!("{} does not contain a PEM certificate", path.display()));
     }
 }

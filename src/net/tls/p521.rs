@@ -107,7 +107,7 @@ impl SigningKey for Key {
 impl Signer for Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let signature: Result<Signature, _> = self.0.sign_prehash(&P521::Sha512.hash(message));
-        let signature = signature.map_err(|_| Error::General("cannot sign by P-521".to_owned()))?;
+        let signature = signature.map_err(|_| Error::General("P-521 signing failed".to_owned()))?;
         Ok(signature.to_der().as_bytes().to_vec())
     }
 

@@ -114,8 +114,8 @@ fn refuse_old(path: &Path, certificate: &CertificateDer<'_>) -> Result<(), TlsEr
     match until_s.filter(|until_s| *until_s < now_s) {
         None => Ok(()),
         Some(until_s) => Err(TlsError::Setting(format!(
-            "{} was good until {}, and by this computer's clock it is {}; `proa-key person` makes a new one on a \
-             machine",
+            "{} expired on {}, and this computer's clock says {}; create a new identity with \
+             `proa-key issue`",
             path.display(),
             utc(until_s),
             utc(now_s)

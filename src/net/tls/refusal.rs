@@ -28,7 +28,7 @@ const NAMES: [(&[u8], &str); 9] = [
     (&[0x2b, 0x81, 0x04, 0x00, 0x0a],                   "secp256k1"),
     (&[0x2b, 0x65, 0x71],                               "Ed448"),
     (&[0x2a, 0x86, 0x48, 0xce, 0x38, 0x04, 0x01],       "DSA"),
-    (&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0a], "RSA for PSS only"),
+    (&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0a], "RSA-PSS"),
 ];
 /// So many of them are taken.
 const TAKEN: usize = 4;
@@ -77,17 +77,19 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StrangersCa => f.write_str(
-                "the certificate is a CA's own, as `openssl req -x509` makes it; whom it is shown to \
-                 must have it among the CAs that he trusts",
+                "the certificate is a self-signed CA certificate, as created by `openssl req \
+                 -x509`; add it to the trusted CAs of the verifying side",
             ),
             Self::NoHost => f.write_str(
-                "the certificate is of version 1 and names no host; `openssl x509 -req -extfile FILE` \
-                 makes one of version 3, with subjectAltName=DNS:HOST in that file",
+                "the certificate is X.509 version 1 and contains no host name; create a version \
+                 3 certificate with `openssl x509 -req -extfile FILE`, with \
+                 subjectAltName=DNS:HOST in that file",
             ),
             Self::OtherKeyThanIdentity(path) => write!(
                 f,
-                "the server uses another cluster key than the identity {}: the file was issued under an old \
-                 key or for another cluster; create a new one with `proa-key person` on a machine",
+                "the server uses a different cluster key than the identity {}: the file was \
+                 issued under an old key or for another cluster; create a new one with `proa-key \
+                 issue`",
                 path.display()
             ),
             Self::OtherKeyThanMachine => f.write_str(
@@ -118,7 +120,7 @@ impl From<Refusal> for Error {
 /// Which keys are taken.
 fn right() -> String {
     let names: Vec<&str> = NAMES[..TAKEN].iter().map(|(_, name)| *name).collect();
-    format!("take {}, or RSA with {} to {} bits", names.join(", "), RSA_BITS.start(), RSA_BITS.end())
+    format!("use {}, or RSA with {} to {} bits", names.join(", "), RSA_BITS.start(), RSA_BITS.end())
 }
 
 /// A kind of keys.
@@ -137,7 +139,7 @@ impl fmt::Display for Kind {
         match self {
             Self::Rsa(bits) => write!(f, "RSA with {bits} bits"),
             Self::Named(name) => f.write_str(name),
-            Self::OtherCurve => f.write_str("on an unusual curve"),
+            Self::OtherCurve => f.write_str("on an unsupported curve"),
         }
     }
 }
@@ -188,7 +190,7 @@ fn bits(number: &[u8]) -> Option<usize> {
 pub(super) fn of_private_key(key: &PrivateKeyDer<'_>) -> String {
     match Kind::of_private(key) {
         Some(kind) if !kind.is_taken() => format!("the key is {kind}; {}", right()),
-        Some(kind) => format!("the key is said to be {kind}, and is damaged"),
-        None => format!("the key is of no known kind; {}", right()),
+        Some(kind) => format!("the {kind} key is malformed"),
+        None => format!("unknown key type; {}", right()),
     }
 }

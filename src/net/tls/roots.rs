@@ -34,7 +34,7 @@ impl Roots {
         let certificates = certificates(path)?;
         let mut anchors = RootCertStore::empty();
         for certificate in &certificates {
-            let bad = |_| TlsError::Content { path: path.to_owned(), want: "the X.509 certificates of CAs" };
+            let bad = |_| TlsError::Content { path: path.to_owned(), want: "X.509 CA certificates" };
             anchors.add(certificate.clone()).map_err(bad)?;
         }
         Ok(Self { anchors: Arc::new(anchors), certificates })

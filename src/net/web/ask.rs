@@ -90,9 +90,10 @@ pub async fn ask(
     };
     match tokio::time::timeout(TIMEOUT, asking).await {
         Ok(answer) => answer,
-        Err(_) => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {} s", TIMEOUT.as_secs())))
-        }
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("request timed out after {} s", TIMEOUT.as_secs()),
+        )),
     }
 }
 

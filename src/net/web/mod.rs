@@ -174,7 +174,7 @@ async fn tunnel(
     // What comes behind the head belongs to the other end: byte by byte up to it.
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() == MAX_HEAD_BYTES {
-            return Err(io::Error::other("its answer does not end"));
+            return Err(io::Error::other("the response headers are too long"));
         }
         head.push(stream.read_u8().await?);
     }
@@ -183,8 +183,10 @@ async fn tunnel(
     match status.split_whitespace().nth(1) {
         Some(code) if code.starts_with('2') => Ok(()),
         Some("407") => Err(io::Error::other(
-            "it wants another name and password: give them as in http://NAME:PASSWORD@HOST:PORT",
+            "proxy authentication failed; specify credentials as http://NAME:PASSWORD@HOST:PORT",
         )),
-        Some(_) | None => Err(io::Error::other(format!("it answers {status:?} when asked for {there}"))),
+        Some(_) | None => {
+            Err(io::Error::other(format!("the proxy responded with {status:?} to CONNECT {there}")))
+        }
     }
 }

@@ -10,7 +10,7 @@ use proa_etcd_api::url::{HostPort, Url};
 
 /// A proxy that cannot be used. It is not gone around: whoever names one may have a reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name} is no proxy that is spoken with: give http://[NAME:PASSWORD@]HOST:PORT or https://...")]
+#[error("{name} is not a supported proxy URL: expected http://[NAME:PASSWORD@]HOST:PORT or https://...")]
 pub struct BadProxy {
     /// The variable or the setting that names it; what it holds may be a password.
     name: &'static str,

@@ -14,7 +14,7 @@ pub struct Target {
 
 /// A text that is no [`Target`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bad URL {0:?}: give http://HOST[:PORT]/PATH or https://HOST[:PORT]/PATH")]
+#[error("bad URL {0:?}: expected http://HOST[:PORT]/PATH or https://HOST[:PORT]/PATH")]
 pub struct BadTarget(String);
 
 impl BadTarget {

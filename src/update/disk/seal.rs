@@ -63,10 +63,10 @@ mod tests {
         damaged[600] ^= 1;
         #[rustfmt::skip]
         let cases = [
-            ("no tree",           slot(&[0; 4096]),       512, "no hash tree behind the file system"),
-            ("another's tree",    slot(&of(3).render()),  512, "the description of the hash tree is damaged"),
-            ("damaged",           slot(&damaged),         512, "the description of the hash tree is damaged"),
-            ("never written",     slot(&[0; 4096]),       0,   "no squashfs"),
+            ("no tree",           slot(&[0; 4096]),       512, "no hash tree follows the file system"),
+            ("another's tree",    slot(&of(3).render()),  512, "the hash tree's superblock is corrupt"),
+            ("damaged",           slot(&damaged),         512, "the hash tree's superblock is corrupt"),
+            ("never written",     slot(&[0; 4096]),       0,   "not a squashfs file system"),
             ("ends too early",    slot(&[0; 64]),         512, "cannot read the slot"),
         ];
         for (name, file, start, want) in cases {

@@ -21,7 +21,7 @@ pub enum SlotError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The table cannot be changed where it is.
-    #[error("the partition table cannot be changed: {0}")]
+    #[error("cannot change the partition table: {0}")]
     Plan(#[from] Fault),
 }
 
@@ -240,8 +240,8 @@ impl Slots {
     pub fn explain(&self) -> Vec<String> {
         let why = |flags: SlotFlags| match (flags.priority(), flags.bootable()) {
             (0, _) => "not bootable: priority 0",
-            (_, false) => "not bootable: unproven and no tries left",
-            (_, true) => "bootable by its flags, but it did not start",
+            (_, false) => "not bootable: never booted successfully and no tries left",
+            (_, true) => "marked as bootable, but it did not boot",
         };
         let line = |index| format!("{}: {}; {}", self.name(index), self.flags(index), why(self.flags(index)));
         (0..self.slots.len()).map(line).collect()

@@ -169,7 +169,7 @@ fn two_damaged_copies_are_an_error_that_names_both() {
     garble(image.path(), SECTORS - 1);
     let error = Slots::find(Disk::open(image.path(), 512).unwrap()).unwrap_err();
     let text = format!("{error}: {}", std::error::Error::source(&error).unwrap());
-    let want = "both partition tables are unusable; primary: bad checksum of the entries; backup: no header";
+    let want = "both partition tables are unusable; primary: bad partition entry checksum; backup: no header";
     assert!(text.contains(want), "{text}");
     assert!(text.contains(&image.path().display().to_string()), "{text}");
 }
@@ -209,7 +209,7 @@ fn slots_that_cannot_boot_are_explained() {
         slots.explain(),
         [
             "slot A (partition 3): priority 0, tries 3, successful; not bootable: priority 0",
-            "slot B (partition 4): priority 5, tries 0, unproven; not bootable: unproven and no tries left",
+            "slot B (partition 4): priority 5, tries 0, unproven; not bootable: never booted successfully and no tries left",
         ]
     );
 }

@@ -47,7 +47,10 @@ impl Updater {
                 Verdict::Good => {
                     install::mark_good(&*self.medium, &self.disk, self.record.slot)?;
                     self.is_on_trial = false;
-                    tracing::info!("version {} is good", self.record.version);
+                    tracing::info!(
+                        "version {} is healthy; marked the boot as successful",
+                        self.record.version
+                    );
                     self.last_error.clear();
                     // Nobody asks for the notes of a good boot.
                     let _ = fs::remove_file(self.attempt_path());
@@ -59,15 +62,18 @@ impl Updater {
                         self.note(&detail);
                         self.last_error = match detail.as_str() {
                             "" => String::new(),
-                            detail => format!("this boot is not found good yet: {detail}"),
+                            detail => format!("the boot health check has not passed yet: {detail}"),
                         };
                         self.show(&State::Idle);
                         noted = detail;
                     }
                 }
                 Verdict::Bad(why) => {
-                    tracing::error!("version {} is given up: {why}", self.record.version);
-                    self.note(&format!("given up after {} s: {why}", since_boot().as_secs()));
+                    tracing::error!("rolling back version {}: {why}", self.record.version);
+                    self.note(&format!(
+                        "the boot health check timed out after {} s: {why}",
+                        since_boot().as_secs()
+                    ));
                     self.is_on_trial = false;
                     // It has another try if the updater was restarted in the meantime.
                     if let Err(error) = self.set_tries(0) {
@@ -93,7 +99,10 @@ impl Updater {
         installed.is_tried_again = true;
         match self.keep().and_then(|()| self.set_tries(install::TRIES)) {
             Ok(()) => {
-                tracing::info!("version {} may start once more to show that it is good", self.record.version)
+                tracing::info!(
+                    "version {} gets one more boot attempt to pass the health check",
+                    self.record.version
+                )
             }
             Err(error) => tracing::warn!("{}", proa_base::cli::chain(&error)),
         }
@@ -112,20 +121,23 @@ impl Updater {
             }
             Err(error) => {
                 *bus = None;
-                vec![format!("systemd does not answer: {error}")]
+                vec![format!("systemd is not responding: {error}")]
             }
         };
         if self.config.knows_store
             && let Err(error) = self.store.check().await
         {
-            missing.push(format!("the store does not answer: {error}"));
+            missing.push(format!("the store is not responding: {error}"));
         }
         missing
     }
 
     async fn unit_states(&self, bus: &mut Option<Connection>) -> zbus::Result<Vec<(String, String)>> {
-        let socket =
-            self.config.bus.as_deref().ok_or(zbus::Error::Failure("no message bus is set".to_owned()))?;
+        let socket = self
+            .config
+            .bus
+            .as_deref()
+            .ok_or(zbus::Error::Failure("no D-Bus socket is configured".to_owned()))?;
         let connection = match bus {
             Some(connection) => connection,
             None => bus.insert(systemd::connect(socket).await?),

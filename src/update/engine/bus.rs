@@ -95,7 +95,7 @@ impl Manager {
     fn check_ready(&self) -> fdo::Result<()> {
         let Status { operation, is_ready, .. } = self.status.borrow().clone();
         if !is_ready {
-            let text = "the updater is busy: it has not found yet that this boot is good";
+            let text = "the updater is busy: the boot health check has not passed yet";
             return Err(fdo::Error::Failed(text.to_owned()));
         }
         if !matches!(operation.as_str(), "UPDATE_STATUS_IDLE" | "UPDATE_STATUS_UPDATED_NEED_REBOOT") {
@@ -129,7 +129,7 @@ impl Manager {
         self.check_ready()?;
         let Status { operation, version: waiting, .. } = self.status.borrow().clone();
         if operation == "UPDATE_STATUS_UPDATED_NEED_REBOOT" {
-            let text = format!("version {waiting} waits for the reboot; -reset_status forgets it");
+            let text = format!("version {waiting} is waiting for a reboot; use -reset_status to cancel it");
             return Err(fdo::Error::Failed(text));
         }
         self.commands.try_send(Command::Attempt(Some(version))).map_err(|_| busy())
@@ -183,14 +183,14 @@ pub async fn serve(socket: PathBuf, status: watch::Receiver<Status>, commands: m
     let mut told = String::new();
     loop {
         let why = match serve_once(&socket, status.clone(), commands.clone()).await {
-            Ok(()) => "it went away".to_owned(),
-            Err(zbus::Error::NameTaken) => format!("another process has the name {NAME}"),
+            Ok(()) => "the connection was closed".to_owned(),
+            Err(zbus::Error::NameTaken) => format!("another process owns the name {NAME}"),
             Err(error) => proa_base::cli::chain(&error),
         };
         // Once for each reason: a machine may have no bus at all.
         if why != told {
             let bus = socket.display();
-            tracing::warn!("nobody reaches the updater by the message bus {bus}: {why}; tries again");
+            tracing::warn!("cannot register the updater on D-Bus at {bus}: {why}; retrying");
             told = why;
         }
         tokio::time::sleep(RETRY).await;
@@ -207,7 +207,7 @@ async fn serve_once(
     let connection: Connection = builder.serve_at(PATH, manager)?.build().await?;
     // The builder's own way waits in the queue for the name and says nothing of it.
     connection.request_name_with_flags(NAME, RequestNameFlags::DoNotQueue.into()).await?;
-    tracing::info!("has the name {NAME} on the message bus");
+    tracing::info!("acquired the D-Bus name {NAME}");
     let emitter = SignalEmitter::new(&connection, PATH)?;
     let mut messages = MessageStream::from(&connection);
     loop {

@@ -17,7 +17,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// There is no message bus.
-    #[error("cannot reach the message bus {socket}")]
+    #[error("cannot connect to D-Bus at {socket}")]
     NoBus {
         /// Where it was looked for.
         socket: String,
@@ -25,19 +25,19 @@ pub enum ClientError {
         source: zbus::Error,
     },
     /// Nobody has the updater's name.
-    #[error("update_engine does not run; \"journalctl -u update-engine\" says why")]
+    #[error("update_engine is not running; for details, run \"journalctl -u update-engine\"")]
     NotRunning,
     /// The bus lets only root tell the updater what to do.
-    #[error("only root may do that")]
+    #[error("permission denied: this operation requires root")]
     NotAllowed,
     /// The updater is there and does not answer.
-    #[error("update_engine does not answer")]
+    #[error("update_engine is not responding")]
     Silent,
     /// The updater's own words.
     #[error("{0}")]
     Refused(String),
     /// The bus went away.
-    #[error("lost the message bus")]
+    #[error("lost the connection to D-Bus")]
     Lost,
     /// Anything else that D-Bus says.
     #[error(transparent)]

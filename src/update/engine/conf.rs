@@ -47,7 +47,7 @@ pub fn conf_pairs(files: &[PathBuf], refused: &mut Vec<Refused>) -> Vec<(String,
         for (key, value) in read_file(&text) {
             let spelling = format!("{}: {key}", path.display());
             let Some((name, value)) = known(&key, value) else {
-                tracing::warn!("{spelling} is no setting, and is passed over");
+                tracing::warn!("ignoring unknown setting {spelling}");
                 continue;
             };
             if is_right(&name, &value, &spelling, refused) {
@@ -66,7 +66,7 @@ fn read_conf(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(CONF_BYTES_MAX).read_to_end(&mut bytes)?;
     if bytes.contains(&0) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8"));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

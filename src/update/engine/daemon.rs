@@ -186,8 +186,8 @@ impl Updater {
         self.last_error.clear();
         let Config { server, group, poll_interval, .. } = &self.config;
         match server {
-            Some(server) => tracing::info!("asks {server} for group {group} every {poll_interval:?}"),
-            None => tracing::info!("asks nobody: no update server is set"),
+            Some(server) => tracing::info!("polling {server} for group {group} every {poll_interval:?}"),
+            None => tracing::info!("update checks are disabled: no update server is configured"),
         }
         let polls = server.is_some();
         self.show(&state);
@@ -253,13 +253,10 @@ impl Updater {
             && let Some(rollback) = self.kept.rollback.take()
             && rollback.slot != self.record.slot
         {
-            tracing::warn!(
-                "version {} was to run again, as a person decided, and does not",
-                rollback.version
-            );
+            tracing::warn!("the requested rollback to version {} did not take effect", rollback.version);
         }
         tracing::info!(
-            "version {} runs in slot {}: {}",
+            "running version {} from slot {}: {}",
             self.record.version,
             self.record.letter,
             word(&start)
@@ -390,14 +387,14 @@ impl Updater {
 fn word(start: &engine::Start) -> &'static str {
     match start {
         engine::Start::Idle => "nothing to do",
-        engine::Start::Resume => "a transfer was cut off",
-        engine::Start::Prove(_) => "it has to show that it is good",
-        engine::Start::CameUp(_) => "an update came up",
-        engine::Start::NeedReboot(_) => "an update waits for the next boot",
-        engine::Start::RollsBack(_) => "the other slot boots next, as a person decided",
-        engine::Start::WentBack => "a person went back to it",
+        engine::Start::Resume => "a download was interrupted",
+        engine::Start::Prove(_) => "waiting for the boot health check",
+        engine::Start::CameUp(_) => "booted into an update",
+        engine::Start::NeedReboot(_) => "an update is waiting for a reboot",
+        engine::Start::RollsBack(_) => "a manual rollback is waiting for a reboot",
+        engine::Start::WentBack => "booted into a manual rollback",
         engine::Start::FellBack(_) => "an update failed to boot",
-        engine::Start::SetAside(_) => "an update was set aside",
+        engine::Start::SetAside(_) => "an update was canceled",
     }
 }
 
@@ -414,7 +411,7 @@ pub(crate) fn read_kept(config: &Config) -> Kept {
     let path = config.state_folder.join("state.json");
     // Also of a block that the disk cannot read any more: the next file has another one.
     let begin_anew = |error: &dyn std::fmt::Display| {
-        tracing::warn!("{}: {error}; begins anew", path.display());
+        tracing::warn!("{}: {error}; resetting the updater's state", path.display());
         Kept::default()
     };
     match state::read(&path, KEPT_BYTES_MAX) {
@@ -428,7 +425,7 @@ fn read_record(config: &Config) -> Result<BootRecord, Error> {
     let path = &config.boot_record;
     let content = |wrong: String| Error::Content { path: path.clone(), wrong };
     let bytes = state::read(path, RECORD_BYTES_MAX).map_err(file("read", path))?;
-    let bytes = bytes.ok_or_else(|| content("this system was not started from a slot".to_owned()))?;
+    let bytes = bytes.ok_or_else(|| content("this system was not booted from a slot".to_owned()))?;
     serde_json::from_slice(&bytes).map_err(|error| content(error.to_string()))
 }
 

@@ -21,10 +21,10 @@ pub enum Error {
     #[error(transparent)]
     Http(#[from] HttpError),
     /// The server's answer is none.
-    #[error("the update server's answer: {0}")]
+    #[error("invalid response from the update server: {0}")]
     Message(#[from] BadMessage),
     /// The server cannot say.
-    #[error("the update server says {0}")]
+    #[error("update server error: {0}")]
     Server(String),
     /// The release may not be installed.
     #[error(transparent)]
@@ -39,7 +39,7 @@ pub enum Error {
     },
     /// The payload is the difference to another system, perhaps another build of the
     /// same version.
-    #[error("the offered payload is for another running system")]
+    #[error("the offered delta payload does not apply to the running system")]
     OtherSystem,
     /// The payload is not the one that was signed.
     #[error(transparent)]
@@ -53,7 +53,7 @@ pub enum Error {
         source: apply::Failure,
     },
     /// The transfer ended before its time.
-    #[error("{url} ended after {got} of {want} bytes")]
+    #[error("the download of {url} was truncated after {got} of {want} bytes")]
     Cut {
         /// Where from.
         url: String,
@@ -63,7 +63,7 @@ pub enum Error {
         want: u64,
     },
     /// What was read back is another system.
-    #[error("what was read back has the root hash {got} instead of {want}")]
+    #[error("verification failed: the written slot has root hash {got}, expected {want}")]
     ReadBack {
         /// What it is.
         got: String,
@@ -71,7 +71,7 @@ pub enum Error {
         want: String,
     },
     /// The tree that was read back is not the one that was written.
-    #[error("the hash tree that was read back is not the one that was written")]
+    #[error("verification failed: the hash tree on disk differs from the one written")]
     TreeReadBack,
     /// A tree cannot be made of that.
     #[error(transparent)]
@@ -80,10 +80,10 @@ pub enum Error {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The partition table cannot be changed.
-    #[error("the partition table cannot be changed: {0}")]
+    #[error("cannot change the partition table: {0}")]
     Table(#[from] gpt::Fault),
     /// The flags that were read back are not those that were written.
-    #[error("the partition table holds other flags than were written")]
+    #[error("verification failed: the slot flags on disk differ from those written")]
     Flags,
     /// No slot may be written.
     #[error(transparent)]

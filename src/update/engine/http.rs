@@ -27,7 +27,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const SAID_TIMEOUT: Duration = Duration::from_secs(2);
 const SAID_BYTES_MAX: usize = 16 << 10;
 /// What is to be done about a proxy that lets only some in.
-const PROXY_PASSWORD: &str = ": the proxy wants another name and password, give them as in update.proxy=http://NAME:PASSWORD@HOST:PORT";
+const PROXY_PASSWORD: &str =
+    ": proxy authentication failed; specify credentials as update.proxy=http://NAME:PASSWORD@HOST:PORT";
 /// The slowest transfer that is waited for: a slot's worth of 60 MiB takes four
 /// hours then, which nobody wants to have longer.
 pub const SLOWEST_BYTES_PER_S: u64 = 4 << 10;
@@ -72,7 +73,7 @@ pub enum HttpError {
         source: io::Error,
     },
     /// The CAs cannot be used.
-    #[error("cannot speak TLS")]
+    #[error("cannot set up TLS")]
     Tls(#[from] TlsError),
     /// The connection ended before the answer did.
     #[error("lost the connection to {url}")]
@@ -92,7 +93,7 @@ pub enum HttpError {
     },
     /// The server sends elsewhere. What it names is not asked: who may say where
     /// updates come from is the machine's settings and the update server alone.
-    #[error("{url} sends to {to:?} instead ({status}); redirects are refused")]
+    #[error("{url} redirects to {to:?} ({status}), but redirects are not followed")]
     Redirect {
         /// Where.
         url: String,
@@ -102,7 +103,7 @@ pub enum HttpError {
         to: String,
     },
     /// The server says no.
-    #[error("{url} answered {status}{said}")]
+    #[error("{url} responded with {status}{said}")]
     Status {
         /// Where.
         url: String,
@@ -112,7 +113,7 @@ pub enum HttpError {
         said: String,
     },
     /// The answer is longer than it may be.
-    #[error("{url} sends more than {most} bytes")]
+    #[error("the response from {url} is larger than {most} bytes")]
     TooLong {
         /// Where.
         url: String,
@@ -130,7 +131,7 @@ pub enum HttpError {
         want: String,
     },
     /// The server sends another part than was asked for.
-    #[error("{url} sends {got} where {want} was asked for")]
+    #[error("{url} returned {got} instead of the requested {want}")]
     Range {
         /// Where.
         url: String,
@@ -179,7 +180,7 @@ impl Http {
     async fn connect(&mut self, url: &Url) -> Result<Line, HttpError> {
         let failed = |source: io::Error| {
             let source = match is_untrusted(&source) {
-                true => io::Error::other(format!("{source} (update.ca-file=FILE names the CAs to trust)")),
+                true => io::Error::other(format!("{source} (specify trusted CAs with update.ca-file=FILE)")),
                 false => source,
             };
             HttpError::Connect { url: url.to_string(), source }
@@ -208,7 +209,7 @@ impl Http {
         };
         let answer = match timeout(HEAD_TIMEOUT, exchange).await {
             Ok(answer) => answer.map_err(lost)?,
-            Err(_) => return Err(HttpError::Slow { url: url.to_string(), what: "does not answer" }),
+            Err(_) => return Err(HttpError::Slow { url: url.to_string(), what: "is not responding" }),
         };
         let status = answer.status();
         if status.is_redirection() {
@@ -300,7 +301,7 @@ impl Http {
 
 fn content_type(answer: &Response<Incoming>) -> String {
     let value = answer.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    value.unwrap_or("untyped content").chars().take(100).collect()
+    value.unwrap_or("content without a type").chars().take(100).collect()
 }
 
 fn unexpected(url: &Url, answer: &Response<Incoming>, want: String) -> HttpError {
@@ -361,7 +362,7 @@ impl Download {
     /// whole window, or more than was allowed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, HttpError> {
         loop {
-            let slow = |url: &String| HttpError::Slow { url: url.clone(), what: "sends too slowly" };
+            let slow = |url: &String| HttpError::Slow { url: url.clone(), what: "is sending too slowly" };
             watchdog::progress_after(self.stall_after);
             let window_ends = self.window_began + self.stall_after;
             let frame = match tokio::time::timeout_at(window_ends, self.body.frame()).await {

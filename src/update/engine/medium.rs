@@ -175,7 +175,7 @@ impl DiskFile {
         *self.under_way() = None;
         self.file.sync_data()?;
         match self.is_owed.swap(false, Ordering::Relaxed) {
-            true => Err(io::Error::other("what was written before is lost")),
+            true => Err(io::Error::other("previously written data was lost")),
             false => Ok(()),
         }
     }

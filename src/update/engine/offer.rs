@@ -117,10 +117,10 @@ impl Asker<'_> {
     async fn exchange(&self, http: &mut Http, request: Request) -> Result<Response, Error> {
         let server = self.config.server.as_ref().ok_or_else(|| Error::Policy {
             code: ErrorCode::IgnoredPolicy,
-            text:
-                "no update server is set: give SERVER=URL in /var/lib/proa/update.conf and restart update-engine \
-                   and locksmithd, or update.server=URL on the kernel command line"
-                    .to_owned(),
+            text: "no update server is configured: set SERVER=URL in /var/lib/proa/update.conf and \
+                 restart update-engine and locksmithd, or set update.server=URL on the kernel \
+                 command line"
+                .to_owned(),
         })?;
         let document = request.render();
         // A key that cannot be read was reported at the start, and must not stop updates.
@@ -141,7 +141,7 @@ impl Asker<'_> {
                 }
             };
         }
-        Err(Error::Server("that each signed request is stale; check the servers' clocks".to_owned()))
+        Err(Error::Server("every signed request was rejected as stale; check the servers' clocks".to_owned()))
     }
 
     /// Tells the server what has happened.
@@ -164,26 +164,27 @@ impl Asker<'_> {
         let ours = bare_id(&self.config.app_id);
         let mut apps = response.apps.into_iter();
         let Some(app) = apps.find(|app| bare_id(&app.app_id) == ours) else {
-            return Err(Error::Server("nothing about this application".to_owned()));
+            return Err(Error::Server("the response does not mention this application".to_owned()));
         };
         match app.update_check {
             // A status of the application is told where there is no better one.
             Some(CheckAnswer::Error(_)) | None if app.status == UNKNOWN_GROUP => {
                 let group = &self.config.group;
-                let what = "GROUP= in update.conf or update.group= on the kernel command line names another";
-                Err(Error::Server(format!("{UNKNOWN_GROUP}: it has no group {group:?}; {what}")))
+                let what =
+                    "select another with GROUP= in update.conf or update.group= on the kernel command line";
+                Err(Error::Server(format!("{UNKNOWN_GROUP}: group {group:?} does not exist; {what}")))
             }
             Some(CheckAnswer::Error(_)) | None if app.status != "ok" => Err(Error::Server(app.status)),
             Some(CheckAnswer::Error(status)) => Err(Error::Server(status)),
             Some(CheckAnswer::NoUpdate { poll_interval_s, reason, is_withdrawn }) => {
                 if by_person && !reason.is_empty() {
-                    tracing::info!("the update server offers nothing: {reason}");
+                    tracing::info!("the update server offers no update: {reason}");
                 }
                 let poll_after = poll_interval_s.map(|seconds| Duration::from_secs(seconds.into()));
                 Ok(Answer::Nothing { poll_after, reason, is_withdrawn })
             }
             Some(CheckAnswer::Update(update)) => Ok(Answer::Something(update)),
-            None => Err(Error::Server("nothing about an update".to_owned())),
+            None => Err(Error::Server("the response contains no update check".to_owned())),
         }
     }
 
@@ -216,8 +217,8 @@ impl Asker<'_> {
             Refusal::Expired { now_unix_s, .. } if is_of_a_clock_ahead(now_unix_s) => policy(
                 refusal.error_code(),
                 &format!(
-                    "{refusal}, as this machine's clock was once; was that wrong, \
-                     update_engine_client -reset_status forgets it"
+                    "{refusal}, according to the latest time that this machine's clock has \
+                     shown; if the clock was wrong, run update_engine_client -reset_status"
                 ),
             ),
             refusal => Error::Refused(refusal),
@@ -228,12 +229,12 @@ impl Asker<'_> {
         let release = accepted.release;
         let package = update.packages.first().expect("an update has a package");
         let payload = release.payload(&package.name).ok_or_else(|| {
-            policy(ErrorCode::ResponseInvalid, "the offered payload is not one of the release's")
+            policy(ErrorCode::ResponseInvalid, "the offered payload is not listed in the release metadata")
         })?;
         if payload.size_bytes != package.size_bytes {
             return Err(policy(
                 ErrorCode::PayloadSize,
-                "the offered payload has another size than is signed",
+                "the size of the offered payload differs from the signed metadata",
             ));
         }
         if payload.from.as_ref().is_some_and(|from| from.root_hash != self.record.root_hash) {
@@ -266,7 +267,8 @@ fn is_of_a_clock_ahead(unix_s: u64) -> bool {
 fn image_keys(config: &Config) -> Result<KeySet, Error> {
     let path = &config.keys_file;
     let bytes = state::read(path, KEYS_BYTES_MAX).map_err(file("read", path))?;
-    let missing = || Error::Content { path: path.clone(), wrong: "there are no keys to trust".to_owned() };
+    let missing =
+        || Error::Content { path: path.clone(), wrong: "no trusted signing keys are installed".to_owned() };
     let bytes = bytes.ok_or_else(missing)?;
     KeySet::parse(&bytes).map_err(|error| Error::Content { path: path.clone(), wrong: error.to_string() })
 }

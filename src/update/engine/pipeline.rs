@@ -257,7 +257,7 @@ fn unpack<'a>(
         let start = operation.target_offset;
         let end = start + operation.target_bytes as u64;
         // The manifest was checked against the signed size, and that against the slot.
-        assert!(end <= job.slot.bytes, "operation {index} leaves the slot");
+        assert!(end <= job.slot.bytes, "operation {index} writes beyond the end of the slot");
         while present.end() < end {
             let Some(is_there) = is_there.next() else { return Ok(()) };
             present.push(is_there);

@@ -37,75 +37,152 @@ pub const PROGRAM: Program = Program {
     cmdline: "update",
     env: "UPDATE_ENGINE",
     settings: &[
-        setting("server", "", "URL of the Omaha server; empty or \"disabled\": never ask", server),
-        setting("group", "stable", "group or channel to follow", checks::any),
-        setting("app-id", "{6b6d3a2e-0f5c-4c7e-9b1d-70726f610001}", "application to ask for", checks::any),
-        setting("poll-interval", "45m", "mean time between two questions", interval),
-        setting("machine-alias", "", "name of this machine, for people", checks::any),
-        setting("machine-id", "", "this machine's id (default: /etc/machine-id)", checks::any),
-        setting("ca-file", "", "CAs that the server must have a certificate of", checks::any),
+        setting(
+            "server",
+            "",
+            "URL of the Omaha update server; an empty value or \"disabled\" turns update checks off",
+            server,
+        ),
+        setting("group", "stable", "update group or channel to follow", checks::any),
+        setting("app-id", "{6b6d3a2e-0f5c-4c7e-9b1d-70726f610001}", "Omaha application ID", checks::any),
+        setting("poll-interval", "45m", "average interval between update checks", interval),
+        setting(
+            "machine-alias",
+            "",
+            "human-readable name of this machine, shown by the update server",
+            checks::any,
+        ),
+        setting("machine-id", "", "ID of this machine (default: read from /etc/machine-id)", checks::any),
+        setting("ca-file", "", "CA bundle used to verify the update server's certificate", checks::any),
         setting(
             "proxy",
             "",
-            "http://[NAME:PASSWORD@]HOST:PORT that leads to the server (default: ALL_PROXY and its kin)",
+            "proxy for the update server, http://[NAME:PASSWORD@]HOST:PORT (default: from \
+             HTTPS_PROXY, HTTP_PROXY or ALL_PROXY)",
             proxy,
         ),
-        setting("stall-after", "30s", "give a transfer up that is this long below 4 KiB/s", interval),
+        setting("stall-after", "30s", "abort a download that stays below 4 KiB/s for this long", interval),
         setting(
             "reboot-strategy",
             "",
-            "etcd-lock, reboot or off (default: etcd-lock with a server and a store, else off)",
+            "etcd-lock, reboot or off (default: etcd-lock if an update server and a store are \
+             configured, otherwise off)",
             strategy,
         ),
         setting(
             "reboot-window-start",
             "",
-            "when reboots may begin: \"Thu 23:00\", \"23:00\", in the machine's time zone",
+            "start of the reboot window in the machine's time zone, such as \"Thu 23:00\" or \"23:00\"",
             window_start,
         ),
-        setting("reboot-window-length", "", "for how long: \"1h30m\"", window_length),
-        setting("lock-group", "", "group of the reboot lock", checks::any),
-        setting("lock-lease", "15m", "how long a silent machine's reboot lock is respected", lease),
+        setting("reboot-window-length", "", "length of the reboot window, such as \"1h30m\"", window_length),
+        setting("lock-group", "", "name of the reboot lock group", checks::any),
+        setting("lock-lease", "15m", "time after which an unresponsive machine loses the reboot lock", lease),
         setting(
             "lock-limit",
             "1h",
-            "longest hold of the lock without a reboot; 0: no limit",
+            "maximum time to hold the lock without rebooting; 0 means no limit",
             checks::duration,
         ),
-        setting("lock-interval", "30s", "time between two looks at the reboot lock", interval),
+        setting("lock-interval", "30s", "interval between checks of the reboot lock", interval),
         setting(
             "foreign-lock-limit",
             "24h",
-            "longest hold by a program that does not show that it lives; 0: no limit",
+            "maximum time that a client without a lease may hold the lock; 0 means no limit",
             checks::duration,
         ),
-        setting("drain-timeout", "10m", "how long units may take to leave; 0: no limit", checks::duration),
-        setting("fleet", "/run/fleet.sock", "socket of fleetd on this machine; empty: it has none", socket),
-        setting("fleetlock-listen", "", "HOST:PORT where FleetLock is served; empty: nowhere", checks::any),
-        setting("health-units", "etcd.service,fleetd.service", "units a good boot has active", checks::any),
-        setting("health-target", "multi-user.target", "target a good boot reaches", checks::any),
-        setting("good-after", "45s", "how long all is well before a boot is good", checks::duration),
-        setting("boot-deadline", "10m", "when a boot that is not well is given up", interval),
-        setting("endpoints", "http://127.0.0.1:2379", "members of the store; empty: none", members),
-        setting("etcd-cafile", "", "members must have a certificate of these CAs", checks::any),
-        setting("etcd-certfile", "", "our certificate for the store, with its chain", checks::any),
-        setting("etcd-keyfile", "", "the key of etcd-certfile", checks::any),
-        setting("boot-record", "/run/proa/boot.json", "what this boot started from", checks::absolute),
-        setting("boot-folder", "/var/lib/proa/boot", "what boots that failed left behind", checks::absolute),
+        setting(
+            "drain-timeout",
+            "10m",
+            "timeout for draining units before a reboot; 0 means no limit",
+            checks::duration,
+        ),
+        setting(
+            "fleet",
+            "/run/fleet.sock",
+            "path of fleetd's socket; leave empty on a machine without fleetd",
+            socket,
+        ),
+        setting(
+            "fleetlock-listen",
+            "",
+            "address on which to serve the FleetLock protocol, HOST:PORT; an empty value disables it",
+            checks::any,
+        ),
+        setting(
+            "health-units",
+            "etcd.service,fleetd.service",
+            "units that must be active for the boot health check to pass",
+            checks::any,
+        ),
+        setting(
+            "health-target",
+            "multi-user.target",
+            "systemd target that must be reached for the boot health check to pass",
+            checks::any,
+        ),
+        setting(
+            "good-after",
+            "45s",
+            "how long the machine must be healthy before the boot is marked as successful",
+            checks::duration,
+        ),
+        setting(
+            "boot-deadline",
+            "10m",
+            "timeout for the boot health check, after which a new release is rolled back",
+            interval,
+        ),
+        setting(
+            "endpoints",
+            "http://127.0.0.1:2379",
+            "comma-separated client URLs of the store; leave empty if there is no store",
+            members,
+        ),
+        setting("etcd-cafile", "", "CA bundle used to verify the members' certificates", checks::any),
+        setting(
+            "etcd-certfile",
+            "",
+            "client certificate file for the store, including its chain",
+            checks::any,
+        ),
+        setting("etcd-keyfile", "", "private key file for etcd-certfile", checks::any),
+        setting(
+            "boot-record",
+            "/run/proa/boot.json",
+            "file that records the disk and slot of the current boot",
+            checks::absolute,
+        ),
+        setting(
+            "boot-folder",
+            "/var/lib/proa/boot",
+            "directory for the logs of failed boots",
+            checks::absolute,
+        ),
         setting(
             "state-folder",
             "/var/lib/update_engine",
-            "where the updater keeps its state",
+            "directory for the updater's state",
             checks::absolute,
         ),
-        setting("keys-file", "/usr/share/proa/keys.json", "keys that sign releases", checks::absolute),
+        setting(
+            "keys-file",
+            "/usr/share/proa/keys.json",
+            "file with the public keys that verify release metadata",
+            checks::absolute,
+        ),
         setting(
             "payload-key",
             "/usr/share/update_engine/update-payload-key.pub.pem",
-            "key that signs payloads",
+            "file with the public key that verifies payloads",
             checks::absolute,
         ),
-        setting("bus", "/run/dbus/system_bus_socket", "socket of the message bus; empty: none", socket),
+        setting(
+            "bus",
+            "/run/dbus/system_bus_socket",
+            "path of the D-Bus system socket; an empty value disables D-Bus",
+            socket,
+        ),
     ],
 };
 
@@ -127,14 +204,14 @@ fn strategy(value: &str) -> Result<(), String> {
     match value {
         // Source: CoreOS's early update.conf, for the last one.
         "" | "etcd-lock" | "reboot" | "off" | "best-effort" => Ok(()),
-        _ => Err("give etcd-lock, reboot or off".into()),
+        _ => Err("expected etcd-lock, reboot or off".into()),
     }
 }
 
 fn interval(value: &str) -> Result<(), String> {
     match duration::parse(value) {
         Ok(time) if time >= Duration::from_millis(100) => Ok(()),
-        Ok(_) => Err("give 100ms or more".into()),
+        Ok(_) => Err("expected at least 100ms".into()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -144,7 +221,7 @@ fn interval(value: &str) -> Result<(), String> {
 fn lease(value: &str) -> Result<(), String> {
     match duration::parse(value) {
         Ok(time) if time >= Duration::from_secs(10) => Ok(()),
-        Ok(_) => Err("give 10s or more".into()),
+        Ok(_) => Err("expected at least 10s".into()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -277,7 +354,7 @@ pub struct Config {
 
 /// A certificate without its key, or the other way round.
 #[derive(Debug, thiserror::Error)]
-#[error("etcd-certfile and etcd-keyfile need each other")]
+#[error("etcd-certfile and etcd-keyfile must be specified together")]
 pub struct NoPair;
 
 impl Config {
@@ -355,7 +432,7 @@ pub struct Refused {
 impl Refused {
     /// One that is said in the log, too.
     pub fn new(name: &'static str, text: String) -> Self {
-        tracing::warn!("{text}; passed over");
+        tracing::warn!("{text}; ignoring it");
         Self { name, text }
     }
 }

@@ -81,7 +81,7 @@ impl Updater {
             return false;
         }
         let why = proa_base::cli::chain(error);
-        tracing::warn!("the difference does not fit what runs here; asks for the whole system: {why}");
+        tracing::warn!("the delta does not match the running version; falling back to a full update: {why}");
         self.whole_only = true;
         true
     }
@@ -117,7 +117,7 @@ impl Updater {
             Answer::Nothing { reason, .. } => {
                 self.failures = 0;
                 if let Some(wanted) = &self.wanted {
-                    let why = if reason.is_empty() { "it does not say why" } else { &reason };
+                    let why = if reason.is_empty() { "no reason was reported" } else { &reason };
                     self.trouble = format!("the update server does not offer version {wanted}: {why}");
                 }
                 self.keep()?;
@@ -135,13 +135,13 @@ impl Updater {
         self.refuse_failed(&offer).await?;
         if offer.expected.slot_bytes > passive.bytes {
             let text = format!(
-                "the release needs {} bytes and the slot has {}",
+                "the release needs {} bytes, but the slot has only {}",
                 offer.expected.slot_bytes, passive.bytes
             );
             return Err(Error::Policy { code: ErrorCode::IgnoredPolicy, text });
         }
         let target = target_of_offer(&offer);
-        tracing::info!("version {} is offered, {} bytes", offer.version, offer.expected.size_bytes);
+        tracing::info!("version {} is available ({} bytes)", offer.version, offer.expected.size_bytes);
         self.offer = Some(offer);
         Ok(Event::Offered(target))
     }
@@ -163,17 +163,19 @@ impl Updater {
         let version = &offer.version;
         let why = match self.kept.failures.of(root_hash) {
             Some(Failure { reason, .. }) => {
-                format!("it failed here: {reason}; update_engine_client -reset_status forgets that")
+                format!(
+                    "it failed on this machine: {reason}; to retry, run update_engine_client -reset_status"
+                )
             }
             // A store that does not answer stops no download: it is asked again
             // before the reboot.
             None => match self.store.verdict_on(&version.to_string(), root_hash, 0).await.unwrap_or_default()
             {
-                Some(why) => format!("{why}; locksmithctl clear {version} forgets that"),
+                Some(why) => format!("{why}; to retry, run locksmithctl clear {version}"),
                 None => return Ok(()),
             },
         };
-        let text = format!("version {version} is not installed again: {why}");
+        let text = format!("not reinstalling version {version}: {why}");
         Err(Error::Policy { code: ErrorCode::IgnoredPolicy, text })
     }
 
@@ -189,7 +191,7 @@ impl Updater {
         self.keep()?;
         match answer {
             Answer::Nothing { reason, is_withdrawn: true, .. } => {
-                tracing::warn!("version {staged} does not boot next any more: {reason}");
+                tracing::warn!("canceled the pending update to version {staged}: {reason}");
                 Ok(Event::Condemned)
             }
             Answer::Nothing { .. } | Answer::Something(_) => Ok(self.reconsider().await),
@@ -203,7 +205,9 @@ impl Updater {
         let slots = install::slots(&self.disk).unwrap_or_default();
         let slots: Vec<_> = slots.iter().map(|slot| (slot.number, slot.flags)).collect();
         if !slots.is_empty() && !engine::boots_next(&slots, installed.slot) {
-            tracing::warn!("version {version} does not boot next any more: another slot was put first");
+            tracing::warn!(
+                "canceled the pending update to version {version}: another slot now has a higher priority"
+            );
             return Event::Condemned;
         }
         // A store that does not answer condemns nothing. It is asked again, and before
@@ -211,7 +215,7 @@ impl Updater {
         match self.store.verdict_on(version, &installed.root_hash, LATE_S).await.unwrap_or_default() {
             None => Event::Sound,
             Some(why) => {
-                tracing::warn!("version {version} does not boot next any more: {why}");
+                tracing::warn!("canceled the pending update to version {version}: {why}");
                 Event::Condemned
             }
         }
@@ -298,7 +302,7 @@ impl Updater {
         self.note_active(installed);
         self.failures = 0;
         self.keep()?;
-        tracing::info!("version {} boots next", target.version);
+        tracing::info!("version {} will be used at the next boot", target.version);
         self.offer = None;
         self.tell_server().await;
         Ok(Event::Activated)
@@ -356,6 +360,6 @@ fn read_key(config: &Config) -> Result<PublicKey, Error> {
     let path = &config.payload_key;
     let content = |wrong: String| Error::Content { path: path.clone(), wrong };
     let bytes = state::read(path, KEY_BYTES_MAX).map_err(file("read", path))?;
-    let bytes = bytes.ok_or_else(|| content("there is no payload key".to_owned()))?;
+    let bytes = bytes.ok_or_else(|| content("no payload verification key is installed".to_owned()))?;
     PublicKey::from_pem(&String::from_utf8_lossy(&bytes)).map_err(|error| content(error.to_string()))
 }

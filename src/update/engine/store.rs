@@ -75,7 +75,7 @@ impl Store {
         if let Some(value) = self.get(format!("{FAILED_PREFIX}{root_hash}")).await? {
             return Ok(Some(match serde_json::from_slice::<Record>(&value) {
                 Ok(record) => format!("it failed on machine {}: {}", record.machine, record.reason),
-                Err(_) => "the store says that it failed".to_owned(),
+                Err(_) => "it is marked as failed in the store".to_owned(),
             }));
         }
         let suspect = self.get(suspect_key(version)).await?;

@@ -67,7 +67,7 @@ impl Surveyor {
             let known = wanted.and_then(|wanted| {
                 if let Err(error) = medium.read(job.slot.start + at, part) {
                     // Writing may mend it; if not, reading back tells.
-                    tracing::warn!("what the slot held before cannot be read at {at}: {error}");
+                    tracing::warn!("cannot read the slot's previous contents at offset {at}: {error}");
                     return None;
                 }
                 let found = hasher.part(part);

@@ -58,7 +58,7 @@ impl Updater {
         for failure in unknown {
             match self.store.tell(&failure).await {
                 Ok(()) => self.kept.failures.told_store(&failure.root_hash),
-                Err(error) => tracing::debug!("the store is not told yet: {error}"),
+                Err(error) => tracing::debug!("cannot report to the store, will retry: {error}"),
             }
         }
         self.tell_server().await;

@@ -47,7 +47,7 @@ async fn ping_until(deadline: &Mutex<Option<Instant>>, interval: Duration, ping:
     loop {
         let deadline = *deadline.lock().unwrap_or_else(PoisonError::into_inner);
         match deadline.is_some_and(|deadline| Instant::now() > deadline) {
-            true => tracing::error!("the main loop makes no progress; not pinging systemd's watchdog"),
+            true => tracing::error!("the main loop is stuck; not pinging systemd's watchdog"),
             false => ping(),
         }
         tokio::time::sleep(interval).await;

@@ -47,7 +47,9 @@ impl Updater {
         let before = self.kept.failures.clone();
         for Failure { version, root_hash, is_to_store, .. } in before.iter() {
             match is_to_store {
-                true => tracing::warn!("version {version} stays refused: the store has not heard yet why"),
+                true => tracing::warn!(
+                    "version {version} remains blocked: its failure has not been reported to the store yet"
+                ),
                 false => self.kept.failures.forget(root_hash),
             }
         }
@@ -68,18 +70,18 @@ impl Updater {
         let other =
             slots.iter().filter(is_other).find(|slot| slot.flags.successful() && slot.flags.bootable());
         let Some(slot) = other else {
-            return Err(refuse("the other slot holds no system that was found good"));
+            return Err(refuse("the other slot contains no system that has booted successfully"));
         };
         let file = std::fs::File::open(self.disk.path()).map_err(file("open", self.disk.path()))?;
         let there = proa_update_disk::seal::superblock(&file, slot.start)
             .map_err(|error| refuse(&error.to_string()))?;
         if there.root_hash == self.record.root_hash {
-            return Err(refuse("the other slot holds the system that runs"));
+            return Err(refuse("the other slot contains the same system as the running one"));
         }
         let version = self.kept.versions.get(&there.root_hash.to_string()).cloned().unwrap_or_default();
         let target = Target { version, root_hash: there.root_hash, size_bytes: 0 };
         let before = self.kept.clone();
-        self.remember_failure("a person rolled back from it", false);
+        self.remember_failure("it was rolled back manually", false);
         self.kept.installed = None;
         self.kept.transfer = None;
         self.kept.rollback = Some(Rollback {
@@ -97,7 +99,7 @@ impl Updater {
             let _ = self.keep();
             return Err(error);
         }
-        tracing::info!("the other slot boots next, as a person decided");
+        tracing::info!("a manual rollback is waiting for a reboot");
         Ok(target)
     }
 

@@ -122,7 +122,7 @@ pub enum Effect {
 
 /// A pair of state and event that cannot be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("event {1:?} makes no sense in state {0:?}")]
+#[error("unexpected event {1:?} in state {0:?}")]
 pub struct Unexpected(pub Box<State>, pub Box<Event>);
 
 impl State {
@@ -205,7 +205,10 @@ pub enum NoPassiveSlot {
     OnlyOne,
     /// What runs has not shown yet that it is good. Until then the other slot is
     /// what a failed boot falls back to.
-    #[error("the running slot is not proven yet, so the other one is still needed")]
+    #[error(
+        "the running slot has not passed its health check yet, so the other slot is still needed for \
+         a rollback"
+    )]
     Unproven,
 }
 

@@ -91,7 +91,7 @@ pub struct Traces<'a> {
 /// before its `/init` could write anything.
 pub fn explain(traces: &Traces<'_>) -> String {
     if let Some(why) = traces.refusal {
-        return one_line(&format!("its slot does not start: {why}"));
+        return one_line(&format!("its slot failed to boot: {why}"));
     }
     let crash = traces.kernel.lines().find_map(crash_of);
     let reason = match (crash, traces.attempt) {
@@ -100,8 +100,8 @@ pub fn explain(traces: &Traces<'_>) -> String {
         (None, Some((stage, ""))) => format!("the boot stopped in stage {stage}"),
         (None, Some((stage, detail))) => format!("the boot stopped in stage {stage}: {detail}"),
         (None, None) => match traces.kernel.lines().rfind(|line| !line.trim().is_empty()) {
-            Some(last) => format!("it hung or was cut off after: {}", without_time(last)),
-            None => "it hung or was cut off before it could say anything".to_owned(),
+            Some(last) => format!("it hung or lost power after: {}", without_time(last)),
+            None => "it hung or lost power before it logged anything".to_owned(),
         },
     };
     one_line(&reason)
@@ -148,14 +148,18 @@ mod tests {
             (None,                panic, "kernel crash: Kernel panic - not syncing: Attempted to kill init!"),
             (Some(("init", "")),  "",    "the boot stopped in stage init"),
             (Some(("userspace", "etcd.service is failed")), "a line\n", "the boot stopped in stage userspace: etcd.service is failed"),
-            (None,                "",    "it hung or was cut off before it could say anything"),
-            (None, "<6>[ 2.1] a\n<6>[ 2.3] sd [a] b\n\n", "it hung or was cut off after: sd [a] b"),
+            (None,                "",    "it hung or lost power before it logged anything"),
+            (None, "<6>[ 2.1] a\n<6>[ 2.3] sd [a] b\n\n", "it hung or lost power after: sd [a] b"),
         ];
         for (attempt, kernel, want) in cases {
             assert_eq!(explain(&Traces { refusal: None, attempt, kernel }), want);
         }
-        let refused = Traces { refusal: Some("no squashfs"), attempt: Some(("init", "x")), kernel: panic };
-        assert_eq!(explain(&refused), "its slot does not start: no squashfs");
+        let refused = Traces {
+            refusal: Some("not a squashfs file system"),
+            attempt: Some(("init", "x")),
+            kernel: panic,
+        };
+        assert_eq!(explain(&refused), "its slot failed to boot: not a squashfs file system");
     }
 
     #[test]

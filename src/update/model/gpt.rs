@@ -82,10 +82,10 @@ pub enum Fault {
     #[error("bad header checksum")]
     HeaderChecksum,
     /// The entries' checksum is wrong.
-    #[error("bad checksum of the entries")]
+    #[error("bad partition entry checksum")]
     EntriesChecksum,
     /// A number in a header whose checksum is right makes no sense here.
-    #[error("{field} is {value}, which does not fit this disk")]
+    #[error("{field} is {value}, which is invalid for this disk")]
     DoesNotFit {
         /// The number's name.
         field: &'static str,
@@ -103,7 +103,7 @@ pub enum Fault {
     #[error("no signature")]
     NoSignature,
     /// The first sector is for a disk that has so many sectors behind it.
-    #[error("made for a disk of {} sectors", u64::from(*.0) + 1)]
+    #[error("created for a disk of {} sectors", u64::from(*.0) + 1)]
     OtherLength(u32),
 }
 

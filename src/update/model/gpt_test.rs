@@ -282,7 +282,7 @@ fn both_copies_damaged_is_an_error_that_names_both() {
         let error = disk.try_read().expect_err("no table");
         assert_eq!(
             error.to_string(),
-            "both partition tables are unusable; primary: no header; backup: bad checksum of the entries"
+            "both partition tables are unusable; primary: no header; backup: bad partition entry checksum"
         );
     }
 }
@@ -300,7 +300,7 @@ fn a_disk_that_was_cut_short_is_refused() {
     let disk = disk(GEOMETRIES[0]);
     let short = Geometry { sectors: 400, ..disk.geometry() };
     let got = Header::parse(&disk.bytes[512..1024], PRIMARY_LBA, short);
-    assert_eq!(got, Err(Fault::DoesNotFit { field: "sector of the other copy", value: 511 }));
+    assert_eq!(got, Err(Fault::DoesNotFit { field: "sector of the alternate header", value: 511 }));
 }
 
 #[test]

@@ -30,12 +30,12 @@ impl Guid {
     /// and 23. It is meant for constants, where that is a build error.
     pub const fn from_text(text: &str) -> Self {
         let text = text.as_bytes();
-        assert!(text.len() == 36, "a GUID has 36 characters");
+        assert!(text.len() == 36, "a GUID must have 36 characters");
         let mut pairs = [0; 16];
         let (mut at, mut pair) = (0, 0);
         while at < 36 {
             if matches!(at, 8 | 13 | 18 | 23) {
-                assert!(text[at] == b'-', "a GUID has dashes at 8, 13, 18 and 23");
+                assert!(text[at] == b'-', "a GUID must have dashes at positions 8, 13, 18 and 23");
                 at += 1;
             } else {
                 pairs[pair] = hex(text[at]) << 4 | hex(text[at + 1]);

@@ -20,7 +20,7 @@ pub struct Sha256(pub [u8; HASH_BYTES]);
 
 /// A text that is no SHA-256.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a SHA-256 is 64 lower-case hex digits")]
+#[error("a SHA-256 hash must be 64 lowercase hexadecimal digits")]
 pub struct BadSha256;
 
 impl Sha256 {

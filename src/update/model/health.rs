@@ -66,7 +66,7 @@ impl Watch {
         if well_for >= rules.good_after {
             return Verdict::Good;
         }
-        Verdict::Wait(format!("well for {} of {} s", well_for.as_secs(), rules.good_after.as_secs()))
+        Verdict::Wait(format!("healthy for {} of {} s", well_for.as_secs(), rules.good_after.as_secs()))
     }
 }
 

@@ -141,7 +141,7 @@ impl From<&Report> for Event {
 
 /// The file is none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the updater's state makes no sense: {0}")]
+#[error("the updater's state file is invalid: {0}")]
 pub struct BadKept(String);
 
 impl Kept {
@@ -151,7 +151,7 @@ impl Kept {
     /// [`BadKept`]; then the updater begins anew, for which nothing of it is needed.
     pub fn parse(bytes: &[u8]) -> Result<Self, BadKept> {
         if bytes.len() > KEPT_BYTES_MAX {
-            return Err(BadKept(format!("it has {} bytes, of at most {KEPT_BYTES_MAX}", bytes.len())));
+            return Err(BadKept(format!("it has {} bytes; the limit is {KEPT_BYTES_MAX}", bytes.len())));
         }
         serde_json::from_slice(bytes).map_err(|error| BadKept(error.to_string()))
     }

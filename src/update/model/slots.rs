@@ -142,8 +142,8 @@ pub fn choose(slots: &[SlotFlags]) -> Option<Boot> {
 /// # Panics
 /// When `target` is not an index of `slots`, or `tries` is 0.
 pub fn stage(slots: &[SlotFlags], target: usize, tries: u8) -> Vec<SlotFlags> {
-    assert!(target < slots.len(), "slot {target} is not one of {}", slots.len());
-    assert!(tries > 0, "a staged slot without tries could never boot");
+    assert!(target < slots.len(), "slot {target} is out of range ({} slots)", slots.len());
+    assert!(tries > 0, "a staged slot needs at least one boot attempt");
     let others = || (0..slots.len()).filter(|index| *index != target);
     let mut ranks: Vec<u8> = others().map(|index| slots[index].priority()).filter(|rank| *rank > 0).collect();
     ranks.sort_unstable_by(|a, b| b.cmp(a));

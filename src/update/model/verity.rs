@@ -48,19 +48,19 @@ const CHECKED_BYTES: usize = ROOT_HASH_AT + HASH_BYTES;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// The block does not start as a superblock does: the slot is not sealed.
-    #[error("no hash tree behind the file system")]
+    #[error("no hash tree follows the file system")]
     NotSealed,
     /// The superblock is damaged, or is one of another kind than ours.
-    #[error("the description of the hash tree is damaged")]
+    #[error("the hash tree's superblock is corrupt")]
     Damaged,
     /// The bytes do not start as a squashfs does.
-    #[error("no squashfs")]
+    #[error("not a squashfs file system")]
     NoSquashfs,
     /// So many blocks of data cannot be.
-    #[error("{0} blocks of data, of 1 to {DATA_BLOCKS_MAX} that can be")]
+    #[error("{0} data blocks, expected 1 to {DATA_BLOCKS_MAX}")]
     DataBlocks(u64),
     /// A tree got fewer or more blocks than it was told.
-    #[error("{got} blocks of data instead of {want}")]
+    #[error("{got} data blocks, expected {want}")]
     Count {
         /// How many were to come.
         want: u64,

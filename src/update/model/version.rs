@@ -32,7 +32,7 @@ enum Word {
 
 /// A text that is no [`Version`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bad version {0:?}: give numbers parted by dots, such as 1.2.0 or 1.2.0-rc.1")]
+#[error("bad version {0:?}: expected dot-separated numbers, such as 1.2.0 or 1.2.0-rc.1")]
 pub struct BadVersion(
     /// Its beginning.
     String,

@@ -79,13 +79,14 @@ impl Api {
         let entry = Entry { user: &caller.name, role: caller.role.map_or(ANONYMOUS, Role::as_str), ..entry };
         if caller.role.is_some_and(|role| !role.may_ask(is_change)) {
             entry.refused("permission denied");
-            let text = "this is for operators: show a file that `proa-key person --role operator` has made";
+            let text = "permission denied: this requires an operator's identity file (create one with \
+                 `proa-key issue --role operator`)";
             return Err(Refused::new(StatusCode::FORBIDDEN, text));
         }
         let pending = is_change.then(|| PendingChange(Some(entry)));
         let result = match upload {
             Some(_) if head.method != Method::PUT => {
-                Err(Refused::new(StatusCode::METHOD_NOT_ALLOWED, "packages are put here"))
+                Err(Refused::new(StatusCode::METHOD_NOT_ALLOWED, "packages must be uploaded with PUT"))
             }
             Some((name, mut body)) => {
                 let taken = self.take_package(name, head.uri.query().unwrap_or_default(), &mut body).await;
@@ -118,12 +119,11 @@ impl Api {
         }
         let body: Value = match body {
             [] => Value::Null,
-            body => {
-                serde_json::from_slice(body).map_err(|error| Refused::bad(format!("the body: {error}")))?
-            }
+            body => serde_json::from_slice(body)
+                .map_err(|error| Refused::bad(format!("invalid request body: {error}")))?,
         };
         self.change(&app, method, &parts, body, now_unix_s).await?.ok_or_else(|| {
-            Refused::new(StatusCode::METHOD_NOT_ALLOWED, format!("{method} is not possible on {path}"))
+            Refused::new(StatusCode::METHOD_NOT_ALLOWED, format!("method {method} is not allowed on {path}"))
         })
     }
 
@@ -134,11 +134,11 @@ impl Api {
         };
         let size_bytes = value("size").and_then(|text| text.parse::<u64>().ok());
         let (Some(sha256), Some(size_bytes)) = (value("sha256"), size_bytes) else {
-            return Err(Refused::bad("give sha256=HEX and size=BYTES of the package"));
+            return Err(Refused::bad("the parameters sha256=HEX and size=BYTES are required"));
         };
         // Machines may be fetching the other one.
         if self.packages.has_other(name, &sha256).await {
-            let text = format!("another package is here as {name}; give this one another name");
+            let text = format!("a different package named {name} already exists; use another name");
             return Err(Refused::conflict(text));
         }
         // The same again needs no second copy.
@@ -146,7 +146,7 @@ impl Api {
             self.packages.has(name, size_bytes) && self.packages.sha256(name).as_ref() == Some(&sha256);
         if !is_here {
             self.packages.take(name, &sha256, size_bytes, body).await?;
-            tracing::info!("took package {name} of {size_bytes} bytes");
+            tracing::info!("stored package {name} ({size_bytes} bytes)");
         }
         Ok(json!({"name": name, "size": size_bytes, "sha256": sha256}))
     }
@@ -330,11 +330,11 @@ pub fn as_json(value: &impl serde::Serialize) -> Value {
 }
 
 pub fn no_group(name: &str) -> Refused {
-    Refused::absent(format!("there is no group {name}; omahactl group list shows those there are"))
+    Refused::absent(format!("group {name} does not exist; see omahactl group list"))
 }
 
 pub fn no_instance(machine: &str) -> Refused {
-    Refused::absent(format!("no machine {machine} has asked here"))
+    Refused::absent(format!("machine {machine} has not contacted this server"))
 }
 
 /// A part of a path: a name or a version, with `%2B` for the plus of a build.
@@ -342,7 +342,7 @@ fn name(part: &str) -> Result<String, Refused> {
     let plain = part.replace("%2B", "+").replace("%2b", "+");
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:+".contains(&byte);
     if plain.is_empty() || plain.len() > 64 || plain.starts_with('.') || !plain.bytes().all(is_good) {
-        let right = "give up to 64 letters, digits, dots, dashes and underscores";
+        let right = "expected up to 64 letters, digits, dots, dashes and underscores";
         return Err(Refused::bad(format!("bad name {part:?}: {right}")));
     }
     Ok(plain)

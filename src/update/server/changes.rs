@@ -53,8 +53,8 @@ impl Api {
     }
 
     async fn add_release(&self, app: &str, body: Value, now_unix_s: u64) -> Result<Value, Refused> {
-        let new: NewRelease =
-            serde_json::from_value(body).map_err(|error| Refused::bad(format!("the body: {error}")))?;
+        let new: NewRelease = serde_json::from_value(body)
+            .map_err(|error| Refused::bad(format!("invalid request body: {error}")))?;
         let new = Stored::new(app, new, now_unix_s)?;
         for package in &new.packages {
             let is_here = self.packages.has(&package.name, package.size_bytes)
@@ -72,7 +72,8 @@ impl Api {
             let release = match &old {
                 Some(old) => new.clone().merged(old)?,
                 None if found[1].count >= RELEASES_MAX => {
-                    let text = format!("there are {RELEASES_MAX} releases; remove old ones first");
+                    let text =
+                        format!("the limit of {RELEASES_MAX} releases is reached; remove old ones first");
                     return Err(Refused::conflict(text));
                 }
                 None => new.clone(),
@@ -81,7 +82,7 @@ impl Api {
             change.guard(&key, found[0].revision());
             change.put(&key, &release);
             if self.store.commit(change).await? {
-                tracing::info!("release {} of {app}", release.version);
+                tracing::info!("added release {} of application {app}", release.version);
                 return Ok(json!({"version": release.version, "is_new": old.is_none()}));
             }
         }
@@ -97,7 +98,10 @@ impl Api {
         let mut change = Change::default();
         for channel in &found[1].records {
             if channel.parse::<String>()? == version {
-                let text = format!("channel {} names {version}; set it to another first", channel.name());
+                let text = format!(
+                    "channel {} points to {version}; set it to another version first",
+                    channel.name()
+                );
                 return Err(Refused::conflict(text));
             }
             change.guard(&channel.key, channel.revision);
@@ -138,7 +142,7 @@ impl Api {
             if let Some(failed) = found[3].records.iter().find(|failed| is_same(failed.name(), version)) {
                 let failed: Failed = failed.parse()?;
                 return Err(Refused::conflict(format!(
-                    "version {0} failed on {1}: {2}; omahactl failed clear {0} allows it again",
+                    "version {0} failed on {1}: {2}; to allow it again, run omahactl failed clear {0}",
                     failed.version, failed.machine, failed.reason
                 )));
             }
@@ -167,7 +171,7 @@ impl Api {
         let key = format!("channels/{app}/{name}");
         let found = self.store.get(&key).await?;
         if found.records.is_empty() {
-            return Err(Refused::absent(format!("there is no channel {name}")));
+            return Err(Refused::absent(format!("channel {name} does not exist")));
         }
         let mut change = Change::default();
         change.delete(&key);
@@ -178,20 +182,21 @@ impl Api {
     async fn set_group(&self, app: &str, name: &str, body: &Value) -> Result<Value, Refused> {
         let is_new = body.get("new").and_then(Value::as_bool).unwrap_or(false);
         let settings = body.get("settings").and_then(Value::as_object);
-        let settings = settings.ok_or_else(|| Refused::bad("give {\"settings\":{NAME:VALUE}}"))?;
+        let settings = settings.ok_or_else(|| Refused::bad("expected {\"settings\":{NAME:VALUE}}"))?;
         let prefix = format!("groups/{app}/");
         let key = format!("{prefix}{name}");
         for _ in 0..ATTEMPTS {
             let found = self.store.read(&[Place::Under(prefix.clone())]).await?;
             let old = found[0].records.iter().find(|record| record.key == key);
             let mut group = match (old, is_new) {
-                (Some(_), true) => return Err(Refused::conflict(format!("group {name} is there already"))),
+                (Some(_), true) => return Err(Refused::conflict(format!("group {name} already exists"))),
                 (None, false) => return Err(no_group(name)),
                 (None, true) => Group::following(name),
                 (Some(record), false) => record.parse()?,
             };
             for (setting, value) in settings {
-                let value = value.as_str().ok_or_else(|| Refused::bad(format!("{setting}: give a text")))?;
+                let value =
+                    value.as_str().ok_or_else(|| Refused::bad(format!("{setting}: expected a string")))?;
                 group.set(setting, value).map_err(|error| Refused::bad(error.to_string()))?;
             }
             // What is there from of old can be changed, whatever it is called.
@@ -244,7 +249,11 @@ impl Api {
                     rollout.halt = Some(Halt { reason, version, machine, unix_s: now_unix_s });
                 }
                 "clear" => (rollout.halt, rollout.doubted_by) = (None, String::new()),
-                _ => return Err(Refused::absent(format!("{action} is not pause, resume, halt or clear"))),
+                _ => {
+                    return Err(Refused::absent(format!(
+                        "unknown action {action}; expected pause, resume, halt or clear"
+                    )));
+                }
             }
             let mut change = Change::default();
             change.guard(&key, found[0].revision());
@@ -288,8 +297,9 @@ impl Api {
     async fn forgive(&self, app: &str, version: &str) -> Result<Value, Refused> {
         let key = format!("failed/{app}/{version}");
         let found = self.store.get(&key).await?;
-        let record =
-            found.one().ok_or_else(|| Refused::absent(format!("version {version} has not failed")))?;
+        let record = found
+            .one()
+            .ok_or_else(|| Refused::absent(format!("version {version} is not marked as failed")))?;
         let mut change = Change::default();
         change.guard(&key, record.revision);
         change.delete(&key);
@@ -302,11 +312,16 @@ fn check_group(name: &str, group: &Group, groups: &Found) -> Result<(), Refused>
     let others = || groups.records.iter().filter(|record| record.name() != name);
     let is_new = others().count() == groups.records.len();
     if is_new && groups.count >= GROUPS_MAX {
-        return Err(Refused::conflict(format!("there are {GROUPS_MAX} groups; remove one first")));
+        return Err(Refused::conflict(format!(
+            "the limit of {GROUPS_MAX} groups is reached; remove one first"
+        )));
     }
     for record in others() {
         if let Some(taken) = group.name_taken_by(name, record.name(), &record.parse()?) {
-            return Err(Refused::conflict(format!("{taken} is a name of group {}", record.name())));
+            return Err(Refused::conflict(format!(
+                "the name {taken} is already used by group {}",
+                record.name()
+            )));
         }
     }
     Ok(())
@@ -314,13 +329,13 @@ fn check_group(name: &str, group: &Group, groups: &Found) -> Result<(), Refused>
 
 fn text<'a>(body: &'a Value, name: &str) -> Result<&'a str, Refused> {
     let text = body.get(name).and_then(Value::as_str);
-    text.ok_or_else(|| Refused::bad(format!("the body has no {name}")))
+    text.ok_or_else(|| Refused::bad(format!("the request body has no field {name}")))
 }
 
 fn no_release(version: &str) -> Refused {
-    Refused::absent(format!("there is no release {version}; omahactl release list shows those there are"))
+    Refused::absent(format!("release {version} does not exist; see omahactl release list"))
 }
 
 fn busy() -> Refused {
-    Refused::conflict("somebody else is changing the same; try again")
+    Refused::conflict("the record is being modified concurrently; try again")
 }

@@ -103,7 +103,7 @@ impl fmt::Display for Endpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A text that is no endpoint.
-    #[error("bad endpoint {0:?}: give http://HOST[:PORT] or https://HOST[:PORT]")]
+    #[error("bad endpoint {0:?}: expected http://HOST[:PORT] or https://HOST[:PORT]")]
     BadEndpoint(String),
     /// Nobody listens there.
     #[error("cannot reach omahad at {endpoint}: {source}")]
@@ -115,7 +115,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The CAs cannot be used.
-    #[error("cannot speak TLS: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Tls(#[from] TlsError),
     /// The connection ended before the answer did.
     #[error("lost the connection to omahad at {endpoint}: {text}")]
@@ -126,13 +126,13 @@ pub enum Error {
         text: String,
     },
     /// No answer in time.
-    #[error("omahad at {0} gave no answer in time")]
+    #[error("the request to omahad at {0} timed out")]
     Late(Endpoint),
     /// omahad said no.
     #[error("{0}")]
     Refused(String),
     /// Whoever answered is no omahad.
-    #[error("the answer of {endpoint} cannot be understood: {text}")]
+    #[error("cannot parse the response from {endpoint}: {text}")]
     Garbage {
         /// Who answered.
         endpoint: Endpoint,
@@ -214,7 +214,7 @@ async fn exchange(
             Some(message) => Err(Error::Refused(message.to_owned())),
             None => Err(garbage(format!("status {status}"))),
         },
-        Err(_) => Err(garbage(format!("status {status} without JSON"))),
+        Err(_) => Err(garbage(format!("status {status} with a response that is not JSON"))),
     }
 }
 

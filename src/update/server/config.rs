@@ -12,36 +12,43 @@ pub const PROGRAM: Program = Program {
     cmdline: "omaha",
     env: "OMAHA",
     settings: &[
-        setting("listen", "0.0.0.0:8000", "where machines ask, HOST:PORT", address),
+        setting("listen", "0.0.0.0:8000", "address to listen on for machines, HOST:PORT", address),
         setting(
             "api-listen",
             "127.0.0.1:8001",
-            "HOST:PORT of the API for omahactl; unauthenticated if the store is",
+            "address of the API for omahactl, HOST:PORT; it requires authentication only if the \
+             store does",
             address,
         ),
         setting(
             "cert-file",
             "",
-            "certificate, with its chain, to speak TLS with; empty: plain HTTP",
+            "server certificate file, including its chain; if empty, the server uses plain HTTP",
             checks::any,
         ),
-        setting("key-file", "", "the key of cert-file", checks::any),
-        setting("packages", "/var/lib/omaha/packages", "folder of the payloads", checks::absolute),
+        setting("key-file", "", "private key file for cert-file", checks::any),
+        setting("packages", "/var/lib/omaha/packages", "directory for payload files", checks::absolute),
         setting(
             "public-url",
             "",
-            "URL by which machines reach this server (default: as they ask, also through a proxy that tells)",
+            "URL at which machines reach this server (default: derived from the request and its \
+             X-Forwarded headers)",
             url,
         ),
-        setting("endpoints", "http://127.0.0.1:2379", "members of the store, parted by commas", some),
-        setting("etcd-cafile", "", "members must have a certificate of these CAs", checks::any),
-        setting("etcd-certfile", "", "our certificate for the store, with its chain", checks::any),
-        setting("etcd-keyfile", "", "the key of etcd-certfile", checks::any),
-        setting("prefix", "/proa/omaha/", "where the records live in the store", prefix),
+        setting("endpoints", "http://127.0.0.1:2379", "comma-separated client URLs of the store", some),
+        setting("etcd-cafile", "", "CA bundle used to verify the members' certificates", checks::any),
+        setting(
+            "etcd-certfile",
+            "",
+            "client certificate file for the store, including its chain",
+            checks::any,
+        ),
+        setting("etcd-keyfile", "", "private key file for etcd-certfile", checks::any),
+        setting("prefix", "/proa/omaha/", "key prefix of the server's records in the store", prefix),
         setting(
             "fleet-prefix",
             "/proa/fleet/",
-            "fleetd's etcd-key-prefix, to recognize machines that do not sign",
+            "fleetd's etcd-key-prefix, used to recognize machines that do not sign their requests",
             prefix,
         ),
         setting(
@@ -50,8 +57,8 @@ pub const PROGRAM: Program = Program {
             "comma-separated addresses or CIDR ranges whose unauthenticated clients take part in rollouts",
             |value| networks(value).map(drop),
         ),
-        setting("request-timeout", "5s", "how long one request to the store may take", checks::duration),
-        setting("log-level", "info", "debug, info, warn or error", level),
+        setting("request-timeout", "5s", "timeout for requests to the store", checks::duration),
+        setting("log-level", "info", "log level: debug, info, warn or error", level),
     ],
 };
 
@@ -62,12 +69,12 @@ fn when(is_right: bool, right: &str) -> Result<(), String> {
 fn address(value: &str) -> Result<(), String> {
     let parts = value.rsplit_once(':');
     let is_right = parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-    when(is_right, "give HOST:PORT")
+    when(is_right, "expected HOST:PORT")
 }
 
 fn url(value: &str) -> Result<(), String> {
     let is_url = value.starts_with("http://") || value.starts_with("https://");
-    when(value.is_empty() || is_url, "give http://HOST:PORT")
+    when(value.is_empty() || is_url, "expected http://HOST:PORT")
 }
 
 fn networks(value: &str) -> Result<Vec<IpNet>, String> {
@@ -79,15 +86,15 @@ fn networks(value: &str) -> Result<Vec<IpNet>, String> {
 }
 
 fn some(value: &str) -> Result<(), String> {
-    when(value.split(',').any(|item| !item.trim().is_empty()), "give at least one URL")
+    when(value.split(',').any(|item| !item.trim().is_empty()), "specify at least one URL")
 }
 
 fn prefix(value: &str) -> Result<(), String> {
-    when(value.starts_with('/') && value.ends_with('/'), "give a prefix that begins and ends with /")
+    when(value.starts_with('/') && value.ends_with('/'), "expected a prefix that begins and ends with /")
 }
 
 fn level(value: &str) -> Result<(), String> {
-    when(matches!(value, "debug" | "info" | "warn" | "error"), "give debug, info, warn or error")
+    when(matches!(value, "debug" | "info" | "warn" | "error"), "expected debug, info, warn or error")
 }
 
 /// omahad's settings as values.
@@ -129,7 +136,7 @@ pub enum BadConfig {
     #[error(transparent)]
     Key(#[from] TlsError),
     /// A certificate without its key, or the other way round.
-    #[error("{0} and {1} need each other")]
+    #[error("{0} and {1} must be specified together")]
     NoPair(&'static str, &'static str),
 }
 

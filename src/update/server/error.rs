@@ -32,6 +32,6 @@ impl Refused {
 
 impl From<proa_etcd_client::Error> for Refused {
     fn from(error: proa_etcd_client::Error) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("the store: {error}"))
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("store error: {error}"))
     }
 }

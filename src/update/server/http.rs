@@ -56,10 +56,12 @@ pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, Refuse
     match tokio::time::timeout(BODY_TIMEOUT, reading).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let text = format!("the body is larger than {bytes_max} bytes");
+            let text = format!("the request body is larger than {bytes_max} bytes");
             Err(Refused::new(StatusCode::PAYLOAD_TOO_LARGE, text))
         }
-        Ok(Err(_)) | Err(_) => Err(Refused::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive")),
+        Ok(Err(_)) | Err(_) => {
+            Err(Refused::new(StatusCode::REQUEST_TIMEOUT, "the request body was not received"))
+        }
     }
 }
 

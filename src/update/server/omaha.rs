@@ -233,7 +233,7 @@ impl Omaha {
             if self.store.commit(change).await? {
                 for failed in &outcome.failed {
                     tracing::warn!(
-                        "version {} failed on {} of group {}: {}; it is offered to nobody any more",
+                        "version {} failed on {} in group {}: {}; it will no longer be offered",
                         failed.version,
                         failed.machine,
                         failed.group,
@@ -243,7 +243,7 @@ impl Omaha {
                 return Ok((outcome.offer, read));
             }
         }
-        let text = "too many machines are asking at once; ask again";
+        let text = "too many concurrent requests; try again";
         Err(NoApp::Refused(Refused::new(StatusCode::SERVICE_UNAVAILABLE, text)))
     }
 
@@ -353,7 +353,8 @@ impl Omaha {
         static TOLD: Once = Once::new();
         TOLD.call_once(|| {
             tracing::warn!(
-                "{INSTANCES_MAX} machines of {id} are known: each new one takes the place of the one unseen for longest"
+                "the limit of {INSTANCES_MAX} machines for {id} is reached: each new machine \
+                 replaces the least recently seen one"
             );
         });
         let mut rollouts = Vec::new();

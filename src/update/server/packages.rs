@@ -221,7 +221,7 @@ impl Packages {
     ) -> Result<Digests, Refused> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let bad_name =
-            || Refused::bad(format!("{name:?} is no name of a package: give letters, digits and ._+-"));
+            || Refused::bad(format!("invalid package name {name:?}: expected letters, digits and ._+-"));
         let path = self.path(name).ok_or_else(bad_name)?;
         if size_bytes > PACKAGE_BYTES_MAX {
             let text = format!("a package may have at most {PACKAGE_BYTES_MAX} bytes");
@@ -235,7 +235,7 @@ impl Packages {
                 self.keep(&part, &path, name, sha256).map(|()| digests).map_err(cannot_write)
             }
             Ok(digests) => Err(Refused::bad(format!(
-                "{name} is not what the metadata says: {} bytes with SHA-256 {}",
+                "{name} does not match the metadata: it has {} bytes with SHA-256 {}",
                 digests.size_bytes, digests.sha256
             ))),
             Err(refused) => Err(refused),
@@ -278,7 +278,7 @@ pub async fn read_to_end(body: &mut Incoming) {
 async fn receive(part: &Path, size_bytes: u64, body: &mut Incoming) -> Result<Digests, Refused> {
     let mut file = tokio::fs::File::create(part).await.map_err(cannot_write)?;
     let mut digesting = Digesting::new();
-    let late = || Refused::new(StatusCode::REQUEST_TIMEOUT, "the package did not arrive");
+    let late = || Refused::new(StatusCode::REQUEST_TIMEOUT, "the package upload was interrupted");
     loop {
         let frame = tokio::time::timeout(UPLOAD_IDLE, body.frame()).await.map_err(|_| late())?;
         let Some(frame) = frame else { break };
@@ -286,7 +286,7 @@ async fn receive(part: &Path, size_bytes: u64, body: &mut Incoming) -> Result<Di
         let Some(bytes) = frame.data_ref() else { continue };
         digesting.update(bytes);
         if digesting.size_bytes > size_bytes {
-            return Err(Refused::bad(format!("the package has more than the {size_bytes} bytes announced")));
+            return Err(Refused::bad(format!("the package is larger than the declared {size_bytes} bytes")));
         }
         file.write_all(bytes).await.map_err(cannot_write)?;
     }

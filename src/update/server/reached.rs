@@ -19,7 +19,7 @@ pub fn url(headers: &HeaderMap, speaks_tls: bool) -> Result<String, Refused> {
     let host = first("x-forwarded-host").or_else(|| first(header::HOST.as_str())).unwrap_or_default();
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b".:-[]".contains(&byte);
     if host.is_empty() || host.len() > 255 || !host.bytes().all(is_good) {
-        return Err(Refused::bad("the Host header is missing or is no host"));
+        return Err(Refused::bad("the Host header is missing or invalid"));
     }
     let scheme = match first("x-forwarded-proto") {
         Some(scheme) if scheme.eq_ignore_ascii_case("https") => "https",

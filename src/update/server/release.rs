@@ -94,12 +94,12 @@ impl Stored {
     /// A whole payload for clients that know nothing of our metadata, as CoreOS's.
     fn bare(app: &str, new: NewRelease, now_unix_s: u64) -> Result<Self, Refused> {
         if app == PROA_APP {
-            return Err(Refused::bad("machines of Proa take no release without signed metadata"));
+            return Err(Refused::bad("releases for Proa machines require signed metadata"));
         }
         let version: Version = new.version.parse().map_err(|error| Refused::bad(format!("{error}")))?;
         let packages: Vec<(String, NewPackage)> = new.packages.into_iter().collect();
         let [(name, told)] = packages.as_slice() else {
-            return Err(Refused::bad("a release without metadata has one payload"));
+            return Err(Refused::bad("a release without metadata must have exactly one payload"));
         };
         let sha256: Sha256 =
             told.sha256.parse().map_err(|error| Refused::bad(format!("payload {name}: {error}")))?;
@@ -122,7 +122,7 @@ impl Stored {
         let envelope = Envelope::parse(new.envelope.as_bytes()).map_err(|error| bad(&error))?;
         let release = Release::parse(&envelope.signed).map_err(|error| bad(&error))?;
         if bare_id(&release.app) != app {
-            return Err(bad(&format!("it is of application {}, not {app}", release.app)));
+            return Err(bad(&format!("it is for application {}, not {app}", release.app)));
         }
         let package = |payload: &proa_update_model::metadata::Payload| {
             let told = new.packages.get(&payload.name).cloned().unwrap_or_default();
@@ -157,7 +157,8 @@ impl Stored {
         };
         if content(&self) != content(old) {
             return Err(Refused::conflict(format!(
-                "version {} is there with other payloads; remove it first, or publish under a new version",
+                "version {} already exists with different payloads; remove it first, or publish \
+                 under a new version",
                 self.version
             )));
         }

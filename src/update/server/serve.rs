@@ -60,13 +60,13 @@ pub enum Failed {
     #[error(transparent)]
     Store(#[from] proa_etcd_client::Error),
     /// The certificate cannot be used.
-    #[error("cannot speak TLS: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Tls(#[from] TlsError),
     /// No signals.
     #[error("cannot start: {0}")]
     System(#[from] io::Error),
     /// A task ended, which none does: a mistake of ours.
-    #[error("a part of omahad has ended: {0}")]
+    #[error("an omahad task exited unexpectedly: {0}")]
     Part(String),
 }
 
@@ -95,7 +95,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let private = listen(&config.api_listen).await?;
     let how = |tls: &Option<ServerTls>| if tls.is_some() { "https" } else { "http" };
     tracing::info!(
-        "serves machines on {}://{} and omahactl on {}://{}",
+        "serving machines on {}://{} and omahactl on {}://{}",
         how(&tls),
         config.listen,
         how(&api_tls),
@@ -123,7 +123,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         Some(ended) = tasks.join_next() => {
-            return Err(Failed::Part(ended.err().map_or_else(|| "it returned".to_owned(), |error| error.to_string())));
+            return Err(Failed::Part(ended.err().map_or_else(|| "it returned without an error".to_owned(), |error| error.to_string())));
         }
     }
     stop.send_replace(());
@@ -153,7 +153,7 @@ async fn machine(omaha: Omaha, request: Request<Incoming>, peer: SocketAddr) -> 
             match omaha.answer(&document, &headers, peer, now_unix_s()).await {
                 Ok(document) => answer(StatusCode::OK, "text/xml; charset=utf-8", document),
                 Err(refused) => {
-                    tracing::debug!("request of {peer}: {refused}");
+                    tracing::debug!("rejected a request from {peer}: {refused}");
                     text_refusal(&refused)
                 }
             }
@@ -164,9 +164,9 @@ async fn machine(omaha: Omaha, request: Request<Incoming>, peer: SocketAddr) -> 
         }
         (&Method::GET, "/health") => answer(StatusCode::OK, "text/plain", "ok\n"),
         (_, "/v1/update" | "/v1/update/") => {
-            let text = "machines ask by POST";
+            let text = "update requests must use POST";
             text_refusal(&Refused::new(StatusCode::METHOD_NOT_ALLOWED, text))
         }
-        _ => text_refusal(&Refused::absent("no such path; machines ask /v1/update")),
+        _ => text_refusal(&Refused::absent("no such path; the update endpoint is /v1/update")),
     }
 }

@@ -81,7 +81,7 @@ impl Record {
     /// 500 when somebody else has written what we cannot read.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Refused> {
         serde_json::from_slice(&self.value).map_err(|error| {
-            let text = format!("record {} cannot be read: {error}", self.key);
+            let text = format!("cannot parse record {}: {error}", self.key);
             Refused::new(http::StatusCode::INTERNAL_SERVER_ERROR, text)
         })
     }

@@ -65,7 +65,7 @@ fn options() -> Result<Options, String> {
         let mut value = |what: &str| args.next().ok_or_else(|| format!("{arg} needs {what}"));
         let number = |text: String| {
             let number = text.parse::<u64>().ok().filter(|number| *number > 0);
-            number.ok_or_else(|| format!("{text}: give a number from 1"))
+            number.ok_or_else(|| format!("{text}: expected a number from 1"))
         };
         match arg.as_str() {
             "--help" => {
@@ -81,13 +81,13 @@ fn options() -> Result<Options, String> {
             "--even-if-busy" => options.even_if_busy = true,
             other => {
                 let (name, program) =
-                    other.split_once('=').ok_or_else(|| format!("{other}: give NAME=PROGRAM"))?;
+                    other.split_once('=').ok_or_else(|| format!("{other}: expected NAME=PROGRAM"))?;
                 options.products.push(Product { name: name.to_owned(), command: vec![program.to_owned()] });
             }
         }
     }
     if let Some(only) = options.only.iter().find(|only| !ROWS.iter().any(|row| row.name.contains(*only))) {
-        return Err(format!("--only {only}: give a part of a row's name, such as {:?}", ROWS[1].name));
+        return Err(format!("--only {only}: expected a part of a row's name, such as {:?}", ROWS[1].name));
     }
     if !options.even_if_busy {
         wait_until_idle().map_err(|reason| format!("{reason}: wait, or --even-if-busy"))?;

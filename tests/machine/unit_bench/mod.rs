@@ -153,7 +153,7 @@ impl Bench {
     /// What fleetctl printed, or its last word of complaint. A machine on which many containers
     /// start at once may be too busy to answer; it is asked again.
     fn fleetctl(&self, words: &[&str]) -> Result<String, String> {
-        let is_busy = |why: &String| why.contains("no answer in") || why.contains("unavailable");
+        let is_busy = |why: &String| why.contains("did not respond within") || why.contains("unavailable");
         self.wait_for("an answer to fleetctl", || match self.fleet.ask(words) {
             Err(why) if is_busy(&why) => Err(why),
             answer => Ok(answer),

@@ -58,7 +58,7 @@ async fn run(ports: Vec<u16>, start: Instant, stop: Stop) -> Report {
             }
             Ok(Err(error)) => report.failed.push(format!("{:.1} s: {error}", at.as_secs_f64())),
             Err(_) => report.failed.push(format!(
-                "{:.1} s: no answer since {:?}",
+                "{:.1} s: timed out since {:?}",
                 at.as_secs_f64(),
                 begun.elapsed()
             )),

@@ -259,7 +259,7 @@ impl Pair {
         while !has(&stream.transcript()) {
             if tokio::time::timeout_at(until, stream.more()).await.is_err() {
                 let [oracle, ours] = self.streams.each_ref().map(|one| format!("{:?}", one.transcript()));
-                return Err(self.difference(format!("{op}: no answer on a watch stream"), oracle, ours));
+                return Err(self.difference(format!("{op}: timed out on a watch stream"), oracle, ours));
             }
         }
         Ok(())

@@ -134,7 +134,7 @@ pub async fn send(http: &Http, url: &str, request: &V2) -> Result<http::Response
     let sent = builder.body(body).map_err(|error| format!("{uri}: {error}"))?;
     match tokio::time::timeout(PATIENCE, http.request(sent)).await {
         Ok(answer) => answer.map_err(|error| format!("{uri}: {error}")),
-        Err(_) => Err(format!("{uri}: no answer")),
+        Err(_) => Err(format!("{uri}: timed out")),
     }
 }
 

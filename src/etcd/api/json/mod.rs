@@ -26,7 +26,7 @@ pub enum BadJson {
     #[error("{0}")]
     Syntax(String),
     /// A message is wanted and something else is there.
-    #[error("a JSON object is wanted for {message}, not {found}")]
+    #[error("expected a JSON object for {message}, found {found}")]
     NotAnObject {
         /// The kind of message.
         message: &'static str,
@@ -50,7 +50,7 @@ pub enum BadJson {
         place: usize,
     },
     /// Two fields are set of which only one can be.
-    #[error("{field}: another field of the same choice in {message} is already set")]
+    #[error("{field}: another field of the same oneof in {message} is already set")]
     SecondChoice {
         /// The kind of message.
         message: &'static str,
@@ -68,7 +68,7 @@ pub enum BadJson {
 /// Bytes that are no message of the kind they should be: server and tables are
 /// not of one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an answer is no {message}: field {number} is malformed, unknown or out of order")]
+#[error("the response is not a valid {message}: field {number} is malformed, unknown or out of order")]
 pub struct BadWire {
     /// The kind of message.
     pub message: &'static str,

@@ -68,8 +68,8 @@ fn what_cannot_be_read_is_named() {
         (r#"{"key":"a==="}"#,               "illegal base64 data at input byte 1"),
         (r#"{"key":"fooba"}"#,              "illegal base64 data at input byte 4"),
         (r#"{"key":["Zm9v"]}"#,             "invalid value for bytes field key: [\"Zm9v\"]"),
-        ("[]",                              "a JSON object is wanted for etcdserverpb.RangeRequest, not []"),
-        ("null",                            "a JSON object is wanted for etcdserverpb.RangeRequest, not null"),
+        ("[]",                              "expected a JSON object for etcdserverpb.RangeRequest, found []"),
+        ("null",                            "expected a JSON object for etcdserverpb.RangeRequest, found null"),
         (r#"{"key":"Zm9v""#,                "EOF while parsing an object at line 1 column 13"),
         ("xx",                              "expected value at line 1 column 1"),
     ];
@@ -77,7 +77,7 @@ fn what_cannot_be_read_is_named() {
         assert_eq!(read("/v3/kv/range", text).unwrap_err().to_string(), want, "{text}");
     }
     let both = r#"{"success":[{"request_put":{},"requestRange":{}}]}"#;
-    let want = "request_put: another field of the same choice in etcdserverpb.RequestOp is already set";
+    let want = "request_put: another field of the same oneof in etcdserverpb.RequestOp is already set";
     assert_eq!(read("/v3/kv/txn", both).unwrap_err().to_string(), want);
     let one = r#"{"success":{"request_put":{}}}"#;
     let want = r#"invalid value for etcdserverpb.RequestOp field success: {"request_put":{}}"#;

@@ -23,13 +23,13 @@ pub enum DatabaseError {
         message: String,
     },
     /// Somebody still holds the database or a view of it.
-    #[error("the database {} is still read", path.display())]
+    #[error("the database {} is still in use by a reader", path.display())]
     InUse {
         /// The database's folder.
         path: PathBuf,
     },
     /// What was received is not what was sent; nothing was replaced.
-    #[error("bad copy of the database in {}: {what}", path.display())]
+    #[error("invalid database copy in {}: {what}", path.display())]
     BadCopy {
         /// The folder of the copy.
         path: PathBuf,

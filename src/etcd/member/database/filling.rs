@@ -97,10 +97,10 @@ impl<'a> Run<'a> {
         let open = self.files.open;
         if self.file.is_none() {
             let file = self.files.next();
-            open.survive("begin a file of", self.writer.open(&file));
+            open.survive("create a file in", self.writer.open(&file));
             self.file = Some(file);
         }
-        open.survive("write a file of", self.writer.put(key, value));
+        open.survive("write a file in", self.writer.put(key, value));
         if self.writer.file_size() >= FILE_BYTES {
             self.end();
         }
@@ -108,7 +108,7 @@ impl<'a> Run<'a> {
 
     fn end(&mut self) {
         if let Some(file) = self.file.take() {
-            self.files.open.survive("end a file of", self.writer.finish());
+            self.files.open.survive("finish a file in", self.writer.finish());
             self.files.take_in(file);
         }
     }

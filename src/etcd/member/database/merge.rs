@@ -31,7 +31,7 @@ impl Open {
             lock(&self.buffers).set(&self.db)
         };
         if let Err(error) = merge() {
-            tracing::warn!("cannot merge the files of the database {}: {error}", self.path.display());
+            tracing::warn!("RocksDB compaction of the database {} failed: {error}", self.path.display());
         }
     }
 }

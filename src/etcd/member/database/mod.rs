@@ -267,7 +267,10 @@ impl Open {
         let buffers = self.options.buffers(stored, free_bytes(&self.path));
         let is_new = buffers.differs_from(std::mem::replace(&mut *lock(&self.buffers), buffers));
         if is_new && let Err(error) = buffers.set(&self.db) {
-            tracing::warn!("cannot change the buffers of the database {}: {error}", self.path.display());
+            tracing::warn!(
+                "cannot resize the write buffers of the database {}: {error}",
+                self.path.display()
+            );
         }
     }
 

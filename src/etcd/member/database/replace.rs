@@ -35,7 +35,7 @@ pub struct CopiedFile {
 
 /// A copy that is whole, durable and will replace the database.
 #[derive(Debug)]
-#[must_use = "the copy waits to be put in place"]
+#[must_use = "the copy has not been installed yet"]
 pub struct Staged {
     database: PathBuf,
 }
@@ -94,7 +94,7 @@ pub fn start_receiving(database: &Path) -> Result<PathBuf, DatabaseError> {
 pub fn received_file(part: &Path, name: &str) -> Result<PathBuf, DatabaseError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     if name.is_empty() || name.len() > 64 || name.starts_with('.') || !name.bytes().all(is_plain) {
-        let what = format!("{name:?} is no name of a database file");
+        let what = format!("{name:?} is not a valid database file name");
         return Err(DatabaseError::BadCopy { path: part.to_path_buf(), what });
     }
     Ok(part.join(name))
@@ -132,14 +132,14 @@ fn difference(sent: &[CopiedFile], received: &[CopiedFile]) -> Option<String> {
     }
     let surplus = received.keys().find(|name| !sent.contains_key(*name));
     if let Some(name) = surplus {
-        return Some(format!("{name} was not announced"));
+        return Some(format!("{name} is not in the file list"));
     }
     sent.values().find_map(|want| match received.get(&want.name) {
         None => Some(format!("{} is missing", want.name)),
         Some(have) if have.size_bytes != want.size_bytes => {
             Some(format!("{} has {} bytes instead of {}", want.name, have.size_bytes, want.size_bytes))
         }
-        Some(have) if have.sha256 != want.sha256 => Some(format!("{} has another checksum", want.name)),
+        Some(have) if have.sha256 != want.sha256 => Some(format!("checksum mismatch in {}", want.name)),
         Some(_) => None,
     })
 }

@@ -119,11 +119,11 @@ fn a_copy_replaces_another_database() {
     let mut bytes = fs::read(part.join(&sst.name)).unwrap();
     bytes[10] ^= 1;
     fs::write(part.join(&sst.name), &bytes).unwrap();
-    bad("another checksum");
+    bad("checksum mismatch");
     fs::write(part.join(&sst.name), &bytes[1..]).unwrap();
     bad("bytes instead of");
     fs::write(receive(None).join("extra.sst"), b"x").unwrap();
-    bad("was not announced");
+    bad("is not in the file list");
     assert_eq!(receiver.get(b"old"), Some(b"old".to_vec()));
 
     receive(None);

@@ -19,13 +19,13 @@ pub enum LogError {
         path: PathBuf,
     },
     /// The folder holds no log; a new member calls [`super::Log::create`].
-    #[error("no log in {}", path.display())]
+    #[error("no raft log in {}", path.display())]
     Absent {
         /// The folder that was looked into.
         path: PathBuf,
     },
     /// The folder holds a log already: creating one would forget it.
-    #[error("there is a log in {} already", path.display())]
+    #[error("a raft log already exists in {}", path.display())]
     Exists {
         /// The folder.
         path: PathBuf,
@@ -52,9 +52,9 @@ pub enum LogError {
     },
     /// The log ends before what this member knew to be committed.
     #[error(
-        "the log in {} ends at index {last}, but index {commit} was committed: \
-         acknowledged entries are missing; remove this member from the cluster and add it \
-         again with an empty data directory",
+        "the raft log in {} ends at index {last}, but index {commit} was committed: acknowledged \
+         entries are missing; remove this member from the cluster and add it again with an empty \
+         data directory",
         path.display()
     )]
     Shorter {
@@ -75,7 +75,7 @@ pub enum LogError {
         segment_bytes: u64,
     },
     /// An entry that no segment can hold. Nothing was written.
-    #[error("entry {index} takes {size_bytes} bytes, a log segment holds {limit_bytes}")]
+    #[error("entry {index} is {size_bytes} bytes, but a log segment holds at most {limit_bytes}")]
     TooLarge {
         /// The index of the entry.
         index: u64,
@@ -86,7 +86,7 @@ pub enum LogError {
     },
     /// Entries that do not continue the log: a defect of the caller. Nothing
     /// was written.
-    #[error("entry {index} does not continue a log that holds {first}..={last}")]
+    #[error("entry {index} is not contiguous with the log, which holds {first}..={last}")]
     Gap {
         /// The index of the first entry that does not fit.
         index: u64,
@@ -107,7 +107,7 @@ pub enum LogError {
     },
     /// An earlier call failed with [`LogError::SyncFailed`] and the process
     /// still runs.
-    #[error("the log in {} failed before and takes no more writes", path.display())]
+    #[error("the raft log in {} accepts no more writes after an earlier failure", path.display())]
     Poisoned {
         /// The log's folder.
         path: PathBuf,

@@ -25,8 +25,7 @@ impl FolderLock {
         let failed = |source| LogError::SyncFailed { action: "lock", path: folder.to_path_buf(), source };
         let file = File::open(folder).map_err(failed)?;
         // SAFETY: the descriptor is open for the whole call; flock touches no
-        // memory. (`File::try_lock` would do, but is newer than the oldest
-        // compiler this builds with.)
+        // memory.
         let answer = unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) };
         if answer == 0 {
             return Ok(Self { _folder: file });

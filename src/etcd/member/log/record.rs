@@ -107,10 +107,10 @@ impl Header {
             return Err("this is not a log segment");
         }
         if u32_at(head, 52) != crc32c::crc32c(&head[..52]) {
-            return Err("the header's checksum is wrong");
+            return Err("header checksum mismatch");
         }
         if u32_at(head, 8) != VERSION {
-            return Err("the segment was written by a later version");
+            return Err("the segment was written by a newer version of Proa");
         }
         Ok(Self {
             segment_bytes: u32_at(head, 12),

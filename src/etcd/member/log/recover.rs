@@ -118,11 +118,11 @@ impl Recovery {
         }
         // Sizes never change: this was no crash of ours.
         if bytes.len() != header.segment_bytes as usize {
-            return Err(damaged(bytes.len(), "the file is not as long as it was made"));
+            return Err(damaged(bytes.len(), "the file size has changed"));
         }
         match self.end {
             Some(before) if header.sequence != before.header.sequence + 1 => {
-                return Err(damaged(0, "the segment before this one is missing"));
+                return Err(damaged(0, "the previous segment is missing"));
             }
             // This segment was started after the last batch of the one before
             // was durable, so its header knows how that one ended.
@@ -167,7 +167,7 @@ impl Recovery {
     }
 
     fn damaged_before(&self, end: End) -> Refused {
-        let what = "a record does not validate, but a later batch was written after it was durable";
+        let what = "a record is corrupt, although it was synced before a later batch was written";
         Refused::Damaged { sequence: end.header.sequence, offset: self.bad_at as u64, what }
     }
 
@@ -227,7 +227,7 @@ impl Recovery {
     fn put(&mut self, entry: Entry) -> Result<(), &'static str> {
         let index = entry.index;
         if self.marker.is_some_and(|marker| index <= marker.index) {
-            return Err("an entry lies before the start of the log");
+            return Err("an entry precedes the start of the log");
         }
         if index > self.first + self.entries.len() as u64 {
             return Err("an entry is missing");

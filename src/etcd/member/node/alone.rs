@@ -40,7 +40,8 @@ pub(super) fn refuse(booted: &Booted) -> Option<&'static str> {
     let is_change = |entry: &Entry| entry.index > applied.index && entry.entry_type != EntryType::EntryNormal;
     let have_joined = booted.members.len() > 1 || entries.iter().any(is_change);
     let is_done = meta::was_alone(&booted.database.snapshot()) && have_joined;
-    is_done.then_some("that was done, and others have joined since; leave the flag out")
+    is_done
+        .then_some("the cluster was already recovered and other members have joined since; remove the flag")
 }
 
 /// Makes a member, before it runs, the only one of its cluster, at `peer_urls` if it has
@@ -71,5 +72,5 @@ pub(super) fn go_on(booted: &mut Booted, peer_urls: &[String]) {
     drop(view);
     database.write(&writes);
     database.flush(meta::POSITION);
-    tracing::warn!("member {id:x} goes on alone, from index {}", last.index);
+    tracing::warn!("member {id:x} continues as a single-member cluster from index {}", last.index);
 }

@@ -339,7 +339,7 @@ impl<S: Storage> Applier<S> {
                 self.peers.send_snapshot(message, folder);
             }
             Err(error) => {
-                tracing::warn!("cannot make a snapshot: {error}");
+                tracing::warn!("cannot create a snapshot: {error}");
                 let _ = self.shared.core.send(ToCore::NoSnapshot { to: wanted.to });
             }
         }
@@ -418,7 +418,7 @@ pub(super) fn proposals(entry: &Entry) -> Vec<Proposal> {
     }
     // Alike on every member, so leaving it out keeps them alike.
     let Ok(batch) = Batch::decode(entry.data.clone()) else {
-        tracing::error!("entry {} is no batch of this version and changes nothing", entry.index);
+        tracing::error!("skipping entry {}: this version cannot decode it", entry.index);
         return Vec::new();
     };
     batch.proposals

@@ -86,7 +86,7 @@ pub(super) fn boot(config: &NodeConfig) -> Result<Booted, NodeError> {
     if matches!(config.bootstrap, Bootstrap::Alone) {
         if let Some(why) = alone::refuse(&booted) {
             let dir = config.data_dir.display();
-            return Err(NodeError::Config(format!("--force-new-cluster does not go on with {dir}: {why}")));
+            return Err(NodeError::Config(format!("cannot use --force-new-cluster with {dir}: {why}")));
         }
         alone::go_on(&mut booted, &config.advertise_peer_urls);
     } else if meta::was_alone(&booted.database.snapshot()) {
@@ -97,7 +97,7 @@ pub(super) fn boot(config: &NodeConfig) -> Result<Booted, NodeError> {
     }
     match booted.members.get(&identity.member_id) {
         Some(member) if member.peer_urls.is_empty() => Err(NodeError::Config(format!(
-            "{} is a backup, whose member has no address; start it with --force-new-cluster",
+            "{} is a backup without a member address; start it once with --force-new-cluster",
             config.data_dir.display()
         ))),
         Some(_) | None => Ok(booted),
@@ -130,8 +130,8 @@ fn refuse_foreign_data(layout: &Layout) -> Result<(), NodeError> {
     };
     let Some(kept) = kept else { return Ok(()) };
     Err(NodeError::Config(format!(
-        "{} has no identity file, and a new member there would delete {}; restore the file, move that directory \
-         away, or give another --data-dir",
+        "{} has no identity file, and a new member there would delete {}; restore the file, move \
+         that directory away, or specify another --data-dir",
         layout.root.display(),
         kept.display()
     )))
@@ -142,12 +142,14 @@ fn initial(config: &NodeConfig) -> Result<Initial, NodeError> {
         Bootstrap::Alone => {
             let dir = config.data_dir.display();
             Err(NodeError::Config(format!(
-                "{dir} holds no member; --force-new-cluster goes on with the data of one that is there"
+                "{dir} contains no member data, which --force-new-cluster requires"
             )))
         }
         Bootstrap::Existing => {
             let dir = config.data_dir.display();
-            Err(NodeError::Config(format!("{dir} holds no member; give --initial-cluster to start one")))
+            Err(NodeError::Config(format!(
+                "{dir} contains no member data; specify --initial-cluster to bootstrap a member"
+            )))
         }
         Bootstrap::Join { others } => initial_of_join(config, others),
         Bootstrap::New { token, members } => {
@@ -234,7 +236,7 @@ fn initial_of_join(config: &NodeConfig, others: &[String]) -> Result<Initial, No
         urls
     };
     let own = sorted(&config.advertise_peer_urls);
-    let mut trouble = "--initial-cluster names nobody else".to_owned();
+    let mut trouble = "--initial-cluster lists no other member".to_owned();
     // All are asked: one of them may have heard of this member what others have not.
     let mut answers = Vec::new();
     for (url, answer) in question::ask_members_at(others, config.peer_tls.client.as_ref()) {
@@ -287,7 +289,9 @@ fn initial_of_founding(config: &NodeConfig, founded: &Founded) -> Result<Initial
     let mine = founded.members.values().find(|member| is_mine(&member.peer_url));
     let mine = mine.ok_or_else(|| {
         let urls = config.advertise_peer_urls.join(",");
-        NodeError::Config(format!("no founding machine has --initial-advertise-peer-urls={urls}"))
+        NodeError::Config(format!(
+            "none of the bootstrapping machines has --initial-advertise-peer-urls={urls}"
+        ))
     })?;
     let member = |member: &proa_etcd_replica::founding::FoundedMember| Member {
         id: member.id,
@@ -372,7 +376,10 @@ pub(super) fn match_up<D: Disk, S: Storage>(
     database: S,
 ) -> Result<Booted<D, S>, NodeError> {
     if recovered.cut_bytes > 0 {
-        tracing::info!("the log's last write was cut by a crash: {} bytes dropped", recovered.cut_bytes);
+        tracing::info!(
+            "dropped {} bytes of an incomplete write at the end of the raft log after a crash",
+            recovered.cut_bytes
+        );
     }
     let view = database.snapshot();
     let mut start = start_of(&layout, recovered, &view)?;

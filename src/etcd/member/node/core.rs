@@ -247,8 +247,9 @@ impl Core {
             }
             Incoming::Question { question, source, reply } => self.on_stranger(question, source, reply),
             Incoming::Removed => {
-                self.shared
-                    .fail("this member was removed from the cluster; its data dir is of no use any more");
+                self.shared.fail(
+                    "this member was removed from the cluster; its data directory can no longer be used",
+                );
                 return false;
             }
         }
@@ -342,7 +343,8 @@ impl Core {
             self.publish_myself();
         }
         if self.state.farewell.is_some_and(|end| self.state.ticks >= end) {
-            self.shared.fail("this member was removed from the cluster; its data dir is of no use any more");
+            self.shared
+                .fail("this member was removed from the cluster; its data directory can no longer be used");
             return false;
         }
         true
@@ -425,7 +427,7 @@ impl Core {
             let member = self.membership.judge(&change)?;
             self.ask_others();
             let members = self.replica.apply_conf_change(&change).map_err(|why| {
-                tracing::warn!("raft refused a membership change: {why}");
+                tracing::warn!("raft rejected a membership change: {why}");
                 EtcdError::Unhealthy
             })?;
             self.membership.apply(&change, member.clone());
@@ -459,8 +461,8 @@ impl Core {
         if let Some(standing) = standing {
             let was = std::mem::replace(&mut self.state.standing, standing);
             if was.leader_id != standing.leader_id && standing.leader_id != 0 {
-                let us = if standing.role == Role::Leader { " (this one)" } else { "" };
-                tracing::info!("member {:x}{us} leads in term {}", standing.leader_id, standing.term);
+                let us = if standing.role == Role::Leader { " (this member)" } else { "" };
+                tracing::info!("member {:x}{us} is the leader in term {}", standing.leader_id, standing.term);
             }
             if was.leader_id != 0 && standing.leader_id == 0 {
                 tracing::warn!("no leader in term {}", standing.term);

@@ -250,13 +250,13 @@ fn log_change(before: Health, now: Health) {
                 "this member is degraded: {fault}; it refuses client requests until the disk recovers"
             ),
             Some(fault) => {
-                tracing::error!("this member is degraded: {fault}; no other member can take its place")
+                tracing::error!("this member is degraded: {fault}; no other member can take over")
             }
             None => tracing::info!("this member's disk has recovered"),
         }
     }
     if before.space == DiskSpace::Ample && now.space == DiskSpace::Low {
-        tracing::warn!("less than {} MiB are free on this member's disk", LOW_BYTES >> 20);
+        tracing::warn!("less than {} MiB free on this member's disk", LOW_BYTES >> 20);
     }
     match (before.shortage, now.shortage) {
         (None, Some(shortage)) => tracing::error!(

@@ -44,7 +44,7 @@ fn admit(membership: &Membership, peer_url: &str, size: usize, silent: &dyn Fn(u
         // run all the same, it had no vote to forget.
         Some(member) if member.is_learner && member.client_urls.is_empty() => Step::Welcome,
         Some(member) if silent(member.id) < GONE_AFTER => Step::Wait(format!(
-            "member {:x} at {peer_url} was heard {} s ago",
+            "member {:x} at {peer_url} was active {} s ago",
             member.id,
             silent(member.id).as_secs()
         )),
@@ -54,14 +54,14 @@ fn admit(membership: &Membership, peer_url: &str, size: usize, silent: &dyn Fn(u
         }
         None => Step::Wait(match members().max_by_key(|member| silent(member.id)) {
             Some(gone) if silent(gone.id) >= GONE_AFTER => format!(
-                "the cluster has its {size} members; {:x} ({}) was not heard for {} s: if it will not come \
-                 back, let this machine take its place by: etcdctl member remove {:x}",
+                "the cluster already has {size} members; {:x} ({}) has been unreachable for {} \
+                 s; to replace it with this machine, run: etcdctl member remove {:x}",
                 gone.id,
                 gone.peer_urls.join(","),
                 silent(gone.id).as_secs(),
                 gone.id
             ),
-            Some(_) | None => format!("the cluster has its {size} members"),
+            Some(_) | None => format!("the cluster already has {size} members"),
         }),
     }
 }
@@ -92,7 +92,8 @@ impl Core {
             return reply(Entry::NotLeader.encode());
         }
         if !is_own_url(peer_url, source) {
-            let why = format!("{peer_url} is not the address {source} that asks to enter there");
+            let why =
+                format!("peer URL {peer_url} does not match the source address {source} of the join request");
             return reply(Entry::Wait(why).encode());
         }
         let silent = |id| match id == self.member_id {
@@ -103,7 +104,7 @@ impl Core {
             Step::Welcome => reply(Entry::Welcome.encode()),
             Step::Wait(why) => reply(Entry::Wait(why).encode()),
             Step::Change(change) => {
-                tracing::info!("the machine at {peer_url} asks to become a member: {change:?}");
+                tracing::info!("the machine at {peer_url} requested to join: {change:?}");
                 let done = move |done: Result<_, proa_etcd_api::EtcdError>| {
                     let entry = match done {
                         Ok(_) => Entry::Again,
@@ -139,12 +140,11 @@ mod tests {
         let add = |url: &str| Step::Change(MemberChange::Add { peer_urls: vec![url.into()], learner: true });
         let remove = |id| Step::Change(MemberChange::Remove { id });
         let wait = |why: &str| Step::Wait(why.to_owned());
-        let full = "the cluster has its 3 members";
+        let full = "the cluster already has 3 members";
         let gone = format!(
-            "{full}; 3 (http://h3:1) was not heard for 60 s: if it will not come back, let this machine \
-             take its place by: etcdctl member remove 3"
+            "{full}; 3 (http://h3:1) has been unreachable for 60 s; to replace it with this machine, run: etcdctl member remove 3"
         );
-        let heard = "member 3 at http://h3:1 was heard 9 s ago";
+        let heard = "member 3 at http://h3:1 was active 9 s ago";
         #[rustfmt::skip]
         let cases = [
             ("all are there",              three(&[]),  "http://h4:1", 3, 0,  wait(full)),

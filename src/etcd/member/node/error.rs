@@ -24,7 +24,7 @@ pub enum NodeError {
         source: std::io::Error,
     },
     /// A file of the data dir is not as it was written.
-    #[error("{} is damaged: {what}", path.display())]
+    #[error("{} is corrupt: {what}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -67,7 +67,7 @@ fn layout(data_dir: &Path) -> Result<Layout, NodeError> {
     match layout.read_identity()? {
         Some(_) => Ok(layout),
         None => Err(NodeError::Config(format!(
-            "{} is no data dir of Proa's etcd: it has no file named identity",
+            "{} is not a Proa data directory: the identity file is missing",
             data_dir.display()
         ))),
     }
@@ -80,14 +80,14 @@ fn look_once(layout: &Layout, lock: Option<FolderLock>) -> Result<Seen, NodeErro
     let start = start_of(layout, log, &view)?;
     let applied = start.applied;
     if start.log_base.index > applied.index {
-        return Err(layout.damaged("the log begins after it ends: entries between are missing"));
+        return Err(layout.damaged("entries are missing between the database and the start of the log"));
     }
     // A log goes on from the database where it has the entry that was applied last. It may
     // end before that, or wait to be begun anew, if a snapshot has replaced the database.
     let goes_on = start.log_holds(applied);
     let is_behind = start.log_end().index < applied.index;
     if !goes_on && !is_behind && layout.installing_index() != Some(applied.index) {
-        return Err(layout.damaged("it has applied what the log has not"));
+        return Err(layout.damaged("the database contains entries that are missing from the log"));
     }
     let entries = if goes_on { &start.entries[..] } else { &[] };
     let mut machine = Machine::load(&view)?;

@@ -115,7 +115,9 @@ impl<D: Disk> Layout<D> {
         };
         match (field("cluster"), field("member")) {
             (Some(cluster_id), Some(member_id)) => Ok(Some(Identity { cluster_id, member_id })),
-            _ => Err(NodeError::Damaged { path, what: "it must name cluster and member in hex" }),
+            _ => {
+                Err(NodeError::Damaged { path, what: "expected a cluster ID and a member ID in hexadecimal" })
+            }
         }
     }
 

@@ -423,7 +423,7 @@ fn contradictions_are_named_before_anything_is_written() {
         (NodeConfig { advertise_peer_urls: vec!["ftp://x".into()], ..config.clone() },     "ftp://x"),
         (NodeConfig { bootstrap: new(named("b", "http://h:1")), ..config.clone() },        "couldn't find local name \"a\""),
         (NodeConfig { bootstrap: new(named("a", "http://h:1")), ..config.clone() },        "--initial-advertise-peer-urls"),
-        (NodeConfig { bootstrap: Bootstrap::Existing, ..config },                          "holds no member"),
+        (NodeConfig { bootstrap: Bootstrap::Existing, ..config },                          "contains no member"),
     ];
     for (config, want) in cases {
         let error = Node::start(config).err().unwrap().to_string();

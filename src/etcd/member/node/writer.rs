@@ -262,7 +262,7 @@ impl<D: Disk> Writer<D> {
         match self.log.compact(index) {
             Ok(()) => {}
             Err(error) if error.is_fatal() => abort(&error),
-            Err(error) => tracing::warn!("cannot compact the log: {error}"),
+            Err(error) => tracing::warn!("cannot compact the raft log: {error}"),
         }
     }
 }
@@ -303,7 +303,7 @@ fn size_bytes(entries: &[Entry]) -> usize {
 /// Ends the process: what is on the disk is not known any more.
 fn abort(error: &dyn std::error::Error) -> ! {
     // Straight to stderr: the last line must not wait in a logger.
-    eprintln!("etcd: cannot write the log: {error}; aborting");
+    eprintln!("etcd: cannot write the raft log: {error}; aborting");
     // A test still has to say which one it is.
     #[cfg(test)]
     panic!("aborted");

@@ -55,8 +55,8 @@ pub struct Handshake {
 }
 
 /// What a mixed cluster lacks, for who runs it.
-pub const ORIGINAL: &str = "the other one is a member of the original etcd, and the members of a cluster must all be of \
-                            one kind; move the cluster by a snapshot (etcdctl snapshot save, then restore)";
+pub const ORIGINAL: &str = "the peer runs upstream etcd, which cannot share a cluster with Proa; migrate the cluster with a \
+     snapshot (etcdctl snapshot save, then restore)";
 
 /// An answer to a handshake that is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

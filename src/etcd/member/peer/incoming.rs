@@ -49,7 +49,7 @@ async fn greet(
         Some(tls) => match tls.accept(stream).await? {
             Caller { role: Role::Machine, stream, guest, .. } => (stream, guest),
             Caller { role, .. } => {
-                let why = format!("members are machines of the cluster, and this is role {role}");
+                let why = format!("only machines can connect as peers, but the client has role {role}");
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
             }
         },
@@ -96,7 +96,7 @@ async fn serve(
     }
     if verdict == Verdict::OtherCluster && shared.is_new_stranger(&handshake) {
         tracing::warn!(
-            "refused member {:x} at {}: it is of cluster {:x}, this is cluster {:x}",
+            "rejected member {:x} at {}: it belongs to cluster {:x}, but this is cluster {:x}",
             handshake.from,
             stream
                 .socket()
@@ -130,7 +130,7 @@ async fn serve(
             drop(shared);
             tokio::select! {
                 ended = read_frames(stream, &weak, handshake.from, epoch) => ended,
-                () = until_out(guest.as_ref()) => Err(invalid("it shows a key that is not believed any more")),
+                () = until_out(guest.as_ref()) => Err(invalid("its cluster key is no longer trusted")),
             }
         }
     }
@@ -146,7 +146,7 @@ async fn read_frames(
     loop {
         let length = stream.read_u32().await? as usize;
         if length == 0 || length > MAX_FRAME_BYTES {
-            return Err(invalid(format!("a frame of {length} bytes")));
+            return Err(invalid(format!("invalid frame length: {length} bytes")));
         }
         let mut body = vec![0; length];
         stream.read_exact(&mut body).await?;
@@ -164,7 +164,7 @@ async fn read_frames(
         if let Frame::Raft(message) = &frame
             && message.from != from
         {
-            return Err(invalid(format!("member {from:x} speaks for {:x}", message.from)));
+            return Err(invalid(format!("member {from:x} sent a message as member {:x}", message.from)));
         }
         (shared.inbox)(Incoming::Frame { from, frame });
     }

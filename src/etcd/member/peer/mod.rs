@@ -301,7 +301,7 @@ fn encryption(listen: &Listen, tls: &PeerTls) -> io::Result<Option<Arc<ServerTls
 /// What dialing a peer URL needs.
 fn dialing<'a>(url: &Url, tls: Option<&'a ClientTls>) -> io::Result<Option<&'a ClientTls>> {
     if url.encrypted && tls.is_none() {
-        let text = "an https URL needs --peer-trusted-ca-file, --peer-cert-file or --peer-auto-tls";
+        let text = "an https URL requires --peer-trusted-ca-file, --peer-cert-file or --peer-auto-tls";
         return Err(io::Error::other(text));
     }
     Ok(tls)

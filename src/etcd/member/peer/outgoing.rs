@@ -67,7 +67,7 @@ pub(super) async fn run(
             // One line for each new reason, not ten a second.
             let trouble = in_words(&error);
             if trouble != last_trouble {
-                tracing::warn!("no connection to member {to:x}: {trouble}");
+                tracing::warn!("cannot connect to member {to:x}: {trouble}");
                 last_trouble = trouble;
             }
         }
@@ -90,7 +90,7 @@ async fn connect(shared: &Weak<Shared>, to: u64, urls: &[String]) -> io::Result<
             }
             Err(_) => {
                 is_gone = false;
-                last = io::Error::new(io::ErrorKind::TimedOut, format!("{url}: no answer"));
+                last = io::Error::new(io::ErrorKind::TimedOut, format!("{url}: timed out"));
             }
         }
     }
@@ -114,16 +114,17 @@ async fn dial(shared: &Weak<Shared>, to: u64, url: &str) -> io::Result<Stream<So
     match verdict {
         Verdict::Welcome => Ok(stream),
         Verdict::OtherCluster => refused(format!(
-            "it is of cluster {cluster_id:x}, this member is of cluster {:x}; correct --initial-cluster or its data dir",
+            "it belongs to cluster {cluster_id:x}, but this member belongs to cluster {:x}; \
+             correct its --initial-cluster or data directory",
             handshake.cluster_id
         )),
-        Verdict::OtherMember => refused("another member lives there".to_owned()),
-        Verdict::Busy => refused("it has a later connection".to_owned()),
+        Verdict::OtherMember => refused("a different member has that address".to_owned()),
+        Verdict::Busy => refused("it already has a newer connection from this member".to_owned()),
         Verdict::Removed => {
             if let Some(shared) = shared.upgrade() {
                 (shared.inbox)(Incoming::Removed);
             }
-            refused("it says this member was removed from the cluster".to_owned())
+            refused("it reports that this member was removed from the cluster".to_owned())
         }
     }
 }
@@ -171,7 +172,7 @@ async fn send(
             };
             let written = timeout(WRITE_TIMEOUT, written)
                 .await
-                .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it takes nothing more")));
+                .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it has stopped reading")));
             let sent_bytes = chunk.len() as u64;
             METRICS.peers.note(to, |counts| match written {
                 Ok(()) => {

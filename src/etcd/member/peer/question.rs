@@ -83,7 +83,7 @@ impl Question {
             }
             _ => return Err(Malformed("question")),
         };
-        if input.is_empty() { Ok(question) } else { Err(Malformed("question length")) }
+        if input.is_empty() { Ok(question) } else { Err(Malformed("request length")) }
     }
 }
 
@@ -169,7 +169,7 @@ pub fn ask_members_at<'a>(
     std::thread::scope(|scope| {
         let ask = |url: &'a String| (url, scope.spawn(move || ask_members(url, tls)));
         let asked: Vec<_> = urls.into_iter().map(ask).collect();
-        let panicked = |_| Err(io::Error::other("the thread that asked it panicked"));
+        let panicked = |_| Err(io::Error::other("the request thread panicked"));
         asked.into_iter().map(|(url, thread)| (url, thread.join().unwrap_or_else(panicked))).collect()
     })
 }
@@ -199,9 +199,9 @@ fn ask(url: &str, tls: Option<&ClientTls>, cluster_id: u64, question: &Question)
     let cluster_id = match Verdict::decode(&verdict).map_err(io::Error::other)? {
         (Verdict::Welcome, cluster_id) => cluster_id,
         (Verdict::OtherCluster, other) => {
-            return Err(io::Error::other(format!("it is of cluster {other:x}, not {cluster_id:x}")));
+            return Err(io::Error::other(format!("it belongs to cluster {other:x}, not {cluster_id:x}")));
         }
-        (verdict, _) => return Err(io::Error::other(format!("refused: {verdict:?}"))),
+        (verdict, _) => return Err(io::Error::other(format!("rejected: {verdict:?}"))),
     };
     let body = question.encode();
     stream.write_all(&(body.len() as u32).to_be_bytes())?;
@@ -211,7 +211,7 @@ fn ask(url: &str, tls: Option<&ClientTls>, cluster_id: u64, question: &Question)
     stream.read_exact(&mut length)?;
     let length = u32::from_be_bytes(length);
     if length > MAX_ANSWER_BYTES {
-        return Err(io::Error::other(format!("an answer of {length} bytes")));
+        return Err(io::Error::other(format!("invalid response length: {length} bytes")));
     }
     let mut answer = vec![0; length as usize];
     stream.read_exact(&mut answer)?;
@@ -226,7 +226,7 @@ pub(super) async fn answer(
 ) -> io::Result<()> {
     let length = timeout(PATIENCE, stream.read_u32()).await??;
     if length > MAX_QUESTION_BYTES {
-        return Err(io::Error::other(format!("a question of {length} bytes")));
+        return Err(io::Error::other(format!("invalid request length: {length} bytes")));
     }
     let mut body = vec![0; length as usize];
     timeout(PATIENCE, stream.read_exact(&mut body)).await??;

@@ -68,7 +68,7 @@ pub(super) fn send(
     stream.read_exact(&mut answer)?;
     match Verdict::decode(&answer).map_err(io::Error::other)? {
         (Verdict::Welcome, _) => {}
-        (verdict, _) => return Err(io::Error::other(format!("refused: {verdict:?}"))),
+        (verdict, _) => return Err(io::Error::other(format!("rejected: {verdict:?}"))),
     }
     let header = encode_header(message, &files);
     stream.write_all(&(header.len() as u32).to_be_bytes())?;
@@ -77,13 +77,16 @@ pub(super) fn send(
         let mut reader = File::open(folder.join(&file.name))?.take(file.size_bytes);
         let sent = io::copy(&mut reader, &mut stream)?;
         if sent != file.size_bytes {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} shrank", file.name)));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                format!("{} was truncated while it was being sent", file.name),
+            ));
         }
     }
     stream.flush()?;
     let mut done = [0];
     stream.read_exact(&mut done)?;
-    if done[0] == DONE { Ok(()) } else { Err(io::Error::other("the receiver did not confirm")) }
+    if done[0] == DONE { Ok(()) } else { Err(io::Error::other("the receiver did not acknowledge it")) }
 }
 
 /// Connects to the first of `urls` that takes a connection, which from then on may be
@@ -145,7 +148,7 @@ pub(super) fn receive(
     check_message(&message, handshake)?;
     let total = files.iter().fold(0_u64, |sum, file| sum.saturating_add(file.size_bytes));
     if total > MAX_SNAPSHOT_BYTES {
-        return Err(io::Error::other(format!("a snapshot of {total} bytes")));
+        return Err(io::Error::other(format!("invalid snapshot size: {total} bytes")));
     }
     tracing::info!("receiving a snapshot of {total} bytes from member {:x}", message.from);
     let folder = start_receiving(database).map_err(io::Error::other)?;
@@ -164,7 +167,7 @@ pub(super) fn receive(
 /// this member: nothing else may come this way.
 fn check_message(message: &Message, handshake: &Handshake) -> io::Result<()> {
     if message.msg_type != MessageType::MsgSnapshot || !message.has_snapshot() {
-        return Err(io::Error::other(format!("{:?} came in place of a snapshot", message.msg_type)));
+        return Err(io::Error::other(format!("expected a snapshot, received {:?}", message.msg_type)));
     }
     if (message.from, message.to) != (handshake.from, handshake.to) {
         let (from, to) = (message.from, message.to);
@@ -181,7 +184,7 @@ fn receive_files(
 ) -> io::Result<()> {
     let (needed, free) = (total + crate::node::FULL_BYTES, proa_base::disk::usable_bytes(folder)?);
     if free < needed {
-        let why = format!("it needs {needed} bytes of free disk space, and there are {free}");
+        let why = format!("it needs {needed} bytes of disk space, but only {free} are free");
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
     }
     for file in files {
@@ -200,7 +203,7 @@ fn receive_file(stream: &mut BlockingStream, path: &Path, file: &CopiedFile) -> 
         let want = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         let got = stream.read(&mut buffer[..want])?;
         if got == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} was cut", file.name)));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} is truncated", file.name)));
         }
         hash.update(&buffer[..got]);
         out.write_all(&buffer[..got])?;
@@ -209,7 +212,7 @@ fn receive_file(stream: &mut BlockingStream, path: &Path, file: &CopiedFile) -> 
     if hash.finalize().as_slice() != file.sha256 {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{} has a wrong checksum", file.name),
+            format!("checksum mismatch in {}", file.name),
         ));
     }
     Ok(())

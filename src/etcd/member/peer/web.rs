@@ -61,7 +61,7 @@ async fn answer(
             && !shared.has_met_original.swap(true, Relaxed)
         {
             let from = from.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
-            tracing::warn!("refused a member at {from}: {ORIGINAL}");
+            tracing::warn!("rejected a peer at {from}: {ORIGINAL}");
         }
         return text(StatusCode::NOT_IMPLEMENTED, &format!("{ORIGINAL}\n"));
     }
@@ -69,7 +69,7 @@ async fn answer(
         "/version" | "/members" if *request.method() != Method::GET => method_not_allowed("GET"),
         "/version" => version(),
         "/members" => members(weak).await.unwrap_or_else(|error| {
-            text(StatusCode::SERVICE_UNAVAILABLE, &format!("the members are not known: {error}\n"))
+            text(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot list the members: {error}\n"))
         }),
         _ => not_found(),
     }

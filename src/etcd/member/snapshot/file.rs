@@ -65,7 +65,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     Migration(#[from] MigrationError),
     /// A backup must not change what it is made of.
-    #[error("{} lies in {}, which is not to be changed; give a folder elsewhere", path.display(), data_dir.display())]
+    #[error("{} is inside {}, which must not be modified; specify another directory", path.display(), data_dir.display())]
     Inside {
         /// Where the backup is to be.
         path: PathBuf,
@@ -73,7 +73,7 @@ pub enum SnapshotError {
         data_dir: PathBuf,
     },
     /// Its member runs.
-    #[error("the member in {} runs; stop it first", data_dir.display())]
+    #[error("the member in {} is running; stop it first", data_dir.display())]
     Runs {
         /// The data dir.
         data_dir: PathBuf,

@@ -92,19 +92,19 @@ impl JwtOptions {
                     ttl = proa_base::duration::parse(time)
                         .ok()
                         .filter(|ttl| !ttl.is_zero())
-                        .ok_or_else(|| format!("ttl={time}: give a duration such as 10m"))?;
+                        .ok_or_else(|| format!("ttl={time}: expected a duration such as 10m"))?;
                 }
                 Some(_) | None => {
-                    return Err(format!("{option:?}: give sign-method=, pub-key=, priv-key= or ttl="));
+                    return Err(format!("{option:?}: expected sign-method=, pub-key=, priv-key= or ttl="));
                 }
             }
         }
-        let method = method.ok_or("jwt needs sign-method=, such as RS256")?;
+        let method = method.ok_or("jwt requires sign-method=, such as RS256")?;
         match (method, &public_key, &private_key) {
             (Method::Hs(_), _, None) => {
-                Err("jwt with HS256 and its like needs priv-key=, the secret".to_owned())
+                Err("jwt with an HMAC method such as HS256 requires the secret in priv-key=".to_owned())
             }
-            (_, None, None) => Err("jwt needs pub-key= or priv-key=".to_owned()),
+            (_, None, None) => Err("jwt requires pub-key= or priv-key=".to_owned()),
             _ => Ok(Self { method, public_key, private_key, ttl }),
         }
     }
@@ -114,7 +114,7 @@ fn method_of(name: &str) -> Result<Method, String> {
     let known = METHODS.iter().find(|(known, _)| *known == name);
     known.map(|(_, method)| *method).ok_or_else(|| {
         let names: Vec<&str> = METHODS.iter().map(|(name, _)| *name).collect();
-        format!("sign-method={name}: give one of {}", names.join(" "))
+        format!("sign-method={name}: expected one of {}", names.join(" "))
     })
 }
 
@@ -166,12 +166,12 @@ impl Jwt {
         if let (Some(given), Some(own)) = (&given, &own)
             && given != own
         {
-            return Err("pub-key and priv-key are not of one pair".to_owned());
+            return Err("pub-key and priv-key are not a matching pair".to_owned());
         }
         let verifier = match (&signer, given.or(own)) {
             (Some(Signer::Hmac(key)), _) => Verifier::Hmac(key.clone()),
             (_, Some(key)) => Verifier::Key(UnparsedPublicKey::new(verification(method), key)),
-            (_, None) => return Err("give pub-key= or priv-key=".to_owned()),
+            (_, None) => return Err("specify pub-key= or priv-key=".to_owned()),
         };
         Ok(Self { name, ttl, signer, verifier, random })
     }
@@ -296,7 +296,7 @@ fn signer(method: Method, file: &[u8], random: &SystemRandom) -> Result<Signer, 
                 Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).map(Signer::Ed25519).map_err(rejected)
             }
             pem::PrivateKey::Pkcs1(_) | pem::PrivateKey::Sec1 { .. } => {
-                Err("it is no Ed25519 key".to_owned())
+                Err("it is not an Ed25519 key".to_owned())
             }
         },
     }
@@ -394,7 +394,7 @@ mod tests {
         assert_eq!(known, Some(alice()));
         let cut = public.replacen("MII", "MIC", 1);
         let error = Jwt::new(method_of("ES256").unwrap(), TTL, Some(cut.as_bytes()), None).err().unwrap();
-        assert_eq!(error, "pub-key: the certificate is damaged");
+        assert_eq!(error, "pub-key: the certificate is malformed");
     }
 
     #[test]
@@ -438,17 +438,20 @@ mod tests {
         assert_eq!((good.method, good.ttl), (Method::Rs(Sha::S256), Duration::from_secs(600)));
         assert_eq!((good.public_key.as_deref(), good.private_key.as_deref()), (Some("/p"), Some("/k")));
         let rows = [
-            ("", "jwt needs sign-method=, such as RS256"),
-            ("sign-method=RS256", "jwt needs pub-key= or priv-key="),
-            ("sign-method=HS256,pub-key=x", "jwt with HS256 and its like needs priv-key=, the secret"),
-            ("sign-method=ES256,priv-key=x,ttl=x", "ttl=x: give a duration such as 10m"),
-            ("x", "\"x\": give sign-method=, pub-key=, priv-key= or ttl="),
+            ("", "jwt requires sign-method=, such as RS256"),
+            ("sign-method=RS256", "jwt requires pub-key= or priv-key="),
+            (
+                "sign-method=HS256,pub-key=x",
+                "jwt with an HMAC method such as HS256 requires the secret in priv-key=",
+            ),
+            ("sign-method=ES256,priv-key=x,ttl=x", "ttl=x: expected a duration such as 10m"),
+            ("x", "\"x\": expected sign-method=, pub-key=, priv-key= or ttl="),
         ];
         for (text, want) in rows {
             assert_eq!(JwtOptions::parse(text).unwrap_err(), want);
         }
         let error = JwtOptions::parse("sign-method=none,priv-key=x").unwrap_err();
-        assert!(error.starts_with("sign-method=none: give one of HS256 "), "{error}");
+        assert!(error.starts_with("sign-method=none: expected one of HS256 "), "{error}");
     }
 
     #[test]
@@ -459,9 +462,9 @@ mod tests {
         let other = include_bytes!("testdata/ed.pub");
         assert_eq!(new("RS256", None, Some(EC_SEC1)), "priv-key: it is an EC key");
         assert_eq!(new("ES256", None, Some(RSA_PKCS1)), "priv-key: it is an RSA key");
-        assert_eq!(new("RS256", None, Some(b"x")), "priv-key: there is no PRIVATE KEY in it");
-        assert_eq!(new("RS256", Some(b"x"), None), "pub-key: there is no PUBLIC KEY in it");
-        assert_eq!(new("ES256", Some(other), Some(EC)), "pub-key and priv-key are not of one pair");
+        assert_eq!(new("RS256", None, Some(b"x")), "priv-key: the file contains no PRIVATE KEY");
+        assert_eq!(new("RS256", Some(b"x"), None), "pub-key: the file contains no PUBLIC KEY");
+        assert_eq!(new("ES256", Some(other), Some(EC)), "pub-key and priv-key are not a matching pair");
         assert_eq!(new("HS256", None, Some(b"")), "priv-key: the secret is empty");
     }
 }

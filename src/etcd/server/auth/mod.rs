@@ -73,7 +73,7 @@ impl TokenKind {
             Some(("jwt", options)) => JwtOptions::parse(options).map(Self::Jwt),
             None if text == "jwt" => JwtOptions::parse("").map(Self::Jwt),
             None if text == "simple" => Ok(Self::Simple),
-            Some(_) | None => Err("give simple, or jwt,sign-method=METHOD,priv-key=FILE".to_owned()),
+            Some(_) | None => Err("expected simple, or jwt,sign-method=METHOD,priv-key=FILE".to_owned()),
         }
     }
 

@@ -39,7 +39,7 @@ impl Passwords {
             Err(bcrypt::BcryptError::Truncation(_)) => Ok(Err(TooLong)),
             // No random bytes, or a cost that the settings let through.
             Err(error) => {
-                tracing::error!("hashing a password: {error}");
+                tracing::error!("cannot hash the password: {error}");
                 Err(EtcdError::AuthFailed)
             }
         })

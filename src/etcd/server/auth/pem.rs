@@ -26,40 +26,40 @@ pub(super) enum PrivateKey {
 
 /// The first private key of a file.
 pub(super) fn private_key(file: &[u8]) -> Result<PrivateKey, String> {
-    let wrong = || "the key is damaged".to_owned();
+    let wrong = || "the key is malformed".to_owned();
     for (label, der) in blocks(file)? {
         match label.as_str() {
             "PRIVATE KEY" => return Ok(PrivateKey::Pkcs8(der)),
             "RSA PRIVATE KEY" => return Ok(PrivateKey::Pkcs1(der)),
             "EC PRIVATE KEY" => return sec1(&der).ok_or_else(wrong),
             "ENCRYPTED PRIVATE KEY" => {
-                return Err("the key is encrypted: give it without a password".to_owned());
+                return Err("the key is encrypted; provide one without a passphrase".to_owned());
             }
             // `openssl ecparam` writes the curve before the key.
             _ => {}
         }
     }
-    Err("there is no PRIVATE KEY in it".to_owned())
+    Err("the file contains no PRIVATE KEY".to_owned())
 }
 
 /// The first public key of a file, without what says which kind it is.
 pub(super) fn public_key(file: &[u8]) -> Result<Vec<u8>, String> {
-    let wrong = || "the key is damaged".to_owned();
+    let wrong = || "the key is malformed".to_owned();
     for (label, der) in blocks(file)? {
         match label.as_str() {
             "PUBLIC KEY" => return subject_public_key(&der).ok_or_else(wrong),
             "RSA PUBLIC KEY" => return Ok(der),
             // Its key alone: who signed it is not asked, nor how long it is good.
-            "CERTIFICATE" => return certified_key(&der).ok_or("the certificate is damaged".to_owned()),
+            "CERTIFICATE" => return certified_key(&der).ok_or("the certificate is malformed".to_owned()),
             _ => {}
         }
     }
-    Err("there is no PUBLIC KEY in it".to_owned())
+    Err("the file contains no PUBLIC KEY".to_owned())
 }
 
 /// Every block of a PEM file: label and contents.
 fn blocks(file: &[u8]) -> Result<Vec<(String, Vec<u8>)>, String> {
-    let text = std::str::from_utf8(file).map_err(|_| "it is no PEM file".to_owned())?;
+    let text = std::str::from_utf8(file).map_err(|_| "not a PEM file".to_owned())?;
     let mut blocks = Vec::new();
     let mut open: Option<(String, String)> = None;
     for line in text.lines().map(str::trim) {

@@ -130,7 +130,8 @@ impl BadConfig {
     /// Discovery was asked for on a machine without an IPv4 address.
     pub fn no_network(address: IpAddr) -> Self {
         Self(format!(
-            "--discovery: needs an IPv4 address on the cluster's network, this machine has {address}"
+            "--discovery requires an IPv4 address on the cluster network, but this machine has \
+             {address}"
         ))
     }
 }
@@ -168,7 +169,7 @@ impl Config {
         let config: Result<Self, BadConfig> = new(&settled.settings);
         let (Err(error), Some(plain)) = (&config, &settled.without_variables) else { return config };
         let Ok(mut plain) = new(plain) else { return config };
-        plain.warnings.push(format!("{error}. So no ETCD_ variable counts beside the file of --config-file"));
+        plain.warnings.push(format!("{error}. Ignoring all ETCD_ variables and using only --config-file"));
         Ok(plain)
     }
 
@@ -218,7 +219,7 @@ impl Config {
             // They are about the first start, and often those of another one.
             Err(error) if is_there => {
                 let dir = data_dir.display();
-                warnings.push(format!("{error}. {dir} has a member already, which starts without that"));
+                warnings.push(format!("{error}. Starting anyway, because {dir} already contains a member"));
                 Start::New(Cluster([(name.clone(), advertise_peer_urls.clone())].into()))
             }
             start => start?,
@@ -334,7 +335,7 @@ fn without_effect(settings: &Settings) -> Vec<String> {
     let weak: Vec<String> =
         settings.list("cipher-suites").into_iter().filter(|name| is_weak_suite(name)).collect();
     if !weak.is_empty() {
-        lines.push(format!("--cipher-suites: {} can be broken, and are left out", weak.join(", ")));
+        lines.push(format!("--cipher-suites: ignoring insecure suites: {}", weak.join(", ")));
     }
     lines
 }
@@ -346,7 +347,7 @@ fn bcrypt_cost(settings: &Settings, warnings: &mut Vec<String>) -> u32 {
         Ok(cost @ 4..=31) => cost,
         Ok(_) | Err(_) => {
             warnings.push(format!(
-                "--bcrypt-cost={wanted}: there are 4 to 31; passwords are hashed at {DEFAULT_BCRYPT_COST}"
+                "--bcrypt-cost={wanted} is outside the range 4 to 31; using {DEFAULT_BCRYPT_COST}"
             ));
             DEFAULT_BCRYPT_COST
         }
@@ -358,7 +359,8 @@ fn request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> usize {
     let wanted: usize = settings.parsed("max-request-bytes");
     if wanted > MOST_REQUEST_BYTES {
         warnings.push(format!(
-            "--max-request-bytes={wanted}: requests of more than {MOST_REQUEST_BYTES} bytes are refused all the same"
+            "--max-request-bytes={wanted} exceeds the maximum; requests are limited to \
+             {MOST_REQUEST_BYTES} bytes"
         ));
     }
     wanted.min(MOST_REQUEST_BYTES)
@@ -408,8 +410,8 @@ fn refuse_sockets(advertise_peer_urls: &[String]) -> Result<(), BadConfig> {
     match advertise_peer_urls.iter().find(is_socket) {
         None => Ok(()),
         Some(text) => Err(BadConfig(format!(
-            "--initial-advertise-peer-urls: other machines cannot dial {text}; with --discovery=lan://... give \
-             http://HOST:PORT or https://HOST:PORT"
+            "--initial-advertise-peer-urls: other machines cannot connect to {text}; with \
+             --discovery=lan://..., specify http://HOST:PORT or https://HOST:PORT"
         ))),
     }
 }
@@ -447,7 +449,8 @@ fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, BadConfig> {
         return match text.parse::<i64>() {
             Ok(count) => Ok(AutoCompaction::Revisions(count)),
             Err(_) => Err(BadConfig(format!(
-                "--auto-compaction-retention: bad value {text:?}: give a number of revisions in mode revision"
+                "--auto-compaction-retention: bad value {text:?}: expected a number of revisions \
+                 when the mode is revision"
             ))),
         };
     }

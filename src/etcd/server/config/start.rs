@@ -24,7 +24,7 @@ impl FromStr for Cluster {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
             let Some((name, peer_url)) = item.split_once('=') else {
-                return Err(format!("give NAME=URL,NAME=URL; {item:?} has no ="));
+                return Err(format!("expected NAME=URL,NAME=URL; {item:?} has no ="));
             };
             url::parse(peer_url).map_err(|right| format!("{peer_url:?}: {right}"))?;
             members.entry(name.to_owned()).or_default().push(peer_url.trim_end_matches('/').to_owned());
@@ -46,12 +46,15 @@ impl FromStr for Discovery {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "give lan://NAME?size=N with N from 1 to 9".to_owned();
+        let wrong = || "expected lan://NAME?size=N with N from 1 to 9".to_owned();
         let rest = text.strip_prefix("lan://").ok_or_else(wrong)?;
         let (cluster, size) = rest.split_once("?size=").ok_or_else(wrong)?;
         let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if cluster.is_empty() || cluster.len() > 64 || !cluster.chars().all(is_word) {
-            return Err("the NAME of lan://NAME?size=N is 1 to 64 letters, digits, - _ or .".to_owned());
+            return Err(
+                "NAME in lan://NAME?size=N must be 1 to 64 letters, digits, dashes, underscores or dots"
+                    .to_owned(),
+            );
         }
         match size.parse() {
             Ok(size @ 1..=9) => Ok(Self { cluster: cluster.to_owned(), size }),
@@ -172,7 +175,7 @@ fn srv(settings: &Settings) -> Result<Option<SrvDomain>, BadConfig> {
     };
     match (at.domain.is_empty(), at.suffix.is_empty()) {
         (true, true) => Ok(None),
-        (true, false) => Err(BadConfig("--discovery-srv-name: needs --discovery-srv".to_owned())),
+        (true, false) => Err(BadConfig("--discovery-srv-name requires --discovery-srv".to_owned())),
         (false, _) => Ok(Some(at)),
     }
 }
@@ -212,17 +215,18 @@ pub(super) fn choose(
             (_, _, _) => Err(BadConfig(CONFLICT.to_owned())),
         };
     }
-    let both = |flag: &str| Err(BadConfig(format!("give {flag} or --initial-cluster, not both")));
+    let both = |flag: &str| Err(BadConfig(format!("specify {flag} or --initial-cluster, not both")));
     match (lan, registration) {
         (Some(_), Some(_)) => {
-            return Err(BadConfig("give --discovery or --discovery-token, not both".to_owned()));
+            return Err(BadConfig("specify --discovery or --discovery-token, not both".to_owned()));
         }
         (Some(_), None) | (None, Some(Registration::V2 { .. })) if !given.is_empty() => {
             return both("--discovery");
         }
         (None, Some(Registration::V3(_))) if !given.is_empty() => return both("--discovery-token"),
         (Some(_), None) | (None, Some(_)) if is_proxy => {
-            let text = "--proxy=on: give the members by --initial-cluster, not by discovery".to_owned();
+            let text = "--proxy=on: specify the members with --initial-cluster; discovery is not supported"
+                .to_owned();
             return Err(BadConfig(text));
         }
         (Some(discovery), None) => return Ok(Start::Discover(discovery)),
@@ -232,7 +236,7 @@ pub(super) fn choose(
     if is_proxy {
         let Cluster(members) = given.parse().unwrap_or_else(|_| Cluster(BTreeMap::new()));
         if members.is_empty() {
-            return Err(BadConfig("--proxy=on: give the members by --initial-cluster".to_owned()));
+            return Err(BadConfig("--proxy=on: specify the members with --initial-cluster".to_owned()));
         }
         let peer_urls = members.into_values().flatten().collect();
         return Ok(Start::Proxy { peer_urls, refresh: refresh() });
@@ -271,12 +275,13 @@ fn listed(
         _ => settings.parsed("initial-cluster"),
     };
     let Some(listed) = cluster.0.get(name) else {
-        let text = format!("--initial-cluster: no member is named {name:?}, which is --name; add {name}=URL");
+        let text =
+            format!("--initial-cluster does not include this member's --name {name:?}; add {name}=URL");
         return Err(BadConfig(text));
     };
     if !are_same(peer_urls, listed, resolve) {
         return Err(BadConfig(format!(
-            "--initial-cluster has {name}={} but --initial-advertise-peer-urls is {}; make them equal",
+            "--initial-cluster has {name}={} but --initial-advertise-peer-urls is {}; they must match",
             listed.join(","),
             peer_urls.join(",")
         )));
@@ -291,7 +296,7 @@ fn registration(settings: &Settings) -> Result<Option<Registration>, BadConfig> 
     let (url, token) = (settings.get("discovery"), settings.get("discovery-token"));
     let endpoints = settings.list("discovery-endpoints");
     if token.is_empty() != endpoints.is_empty() {
-        let text = "--discovery-token and --discovery-endpoints: give both or neither".to_owned();
+        let text = "--discovery-token and --discovery-endpoints must be specified together".to_owned();
         return Err(BadConfig(text));
     }
     match (url, token) {
@@ -311,7 +316,7 @@ fn registration(settings: &Settings) -> Result<Option<Registration>, BadConfig> 
                 request: settings.duration("discovery-request-timeout"),
             },
         })))),
-        (_, _) => Err(BadConfig("give --discovery or --discovery-token, not both".to_owned())),
+        (_, _) => Err(BadConfig("specify --discovery or --discovery-token, not both".to_owned())),
     }
 }
 
@@ -321,8 +326,8 @@ fn v3_login(settings: &Settings) -> Result<Option<(String, String)>, BadConfig> 
     let needs = |text: &str| Err(BadConfig(text.to_owned()));
     match (user, password, user.split_once(':')) {
         ("", "", _) => Ok(None),
-        ("", _, _) => needs("--discovery-password: needs --discovery-user"),
-        (_, "", None | Some((_, ""))) => needs("--discovery-user: needs --discovery-password"),
+        ("", _, _) => needs("--discovery-password requires --discovery-user"),
+        (_, "", None | Some((_, ""))) => needs("--discovery-user requires --discovery-password"),
         (_, "", Some((name, password))) => Ok(Some((name.to_owned(), password.to_owned()))),
         (name, password, _) => Ok(Some((name.to_owned(), password.to_owned()))),
     }
@@ -336,7 +341,7 @@ fn v3_tls(settings: &Settings) -> Result<Option<TlsFiles>, BadConfig> {
             (Some(certificate), Some(key)) => Some((certificate, key)),
             (None, None) => None,
             (_, _) => {
-                let text = "--discovery-cert and --discovery-key: give both or neither".to_owned();
+                let text = "--discovery-cert and --discovery-key must be specified together".to_owned();
                 return Err(BadConfig(text));
             }
         },

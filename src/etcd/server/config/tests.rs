@@ -88,16 +88,16 @@ fn contradictions_are_named() {
     #[rustfmt::skip]
     let rows = [
         ("--election-timeout=300", "--election-timeout[300ms] should be at least as 5 times as --heartbeat-interval[100ms]"),
-        ("--name=x --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster: no member is named \"x\", which is --name; add x=URL"),
-        ("--name=a --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster has a=http://127.0.0.1:1 but --initial-advertise-peer-urls is http://localhost:2380; make them equal"),
-        ("--client-cert-auth --auto-tls --listen-client-urls=https://127.0.0.1:1", "--client-cert-auth: needs --trusted-ca-file, whose certificates clients must have"),
-        ("--cert-file=a", "--cert-file: needs --key-file too"),
-        ("--listen-client-urls=https://127.0.0.1:1", "cannot listen on TLS for 127.0.0.1:1: KeyFile and CertFile are not presented; give --cert-file and --key-file, or --auto-tls"),
+        ("--name=x --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster does not include this member's --name x; add x=URL"),
+        ("--name=a --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster has a=http://127.0.0.1:1 but --initial-advertise-peer-urls is http://localhost:2380; they must match"),
+        ("--client-cert-auth --auto-tls --listen-client-urls=https://127.0.0.1:1", "--client-cert-auth requires --trusted-ca-file to verify client certificates"),
+        ("--cert-file=a", "--cert-file requires --key-file"),
+        ("--listen-client-urls=https://127.0.0.1:1", "cannot listen on TLS for 127.0.0.1:1: KeyFile and CertFile are not presented; specify --cert-file and --key-file, or --auto-tls"),
         ("--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 --tls-min-version=TLS1.3 --listen-client-urls=https://127.0.0.1:1 --auto-tls", "--cipher-suites: cipher suites cannot be configured when only TLS1.3 is enabled"),
-        ("--peer-crl-file=x --listen-peer-urls=https://127.0.0.1:1 --initial-advertise-peer-urls=https://127.0.0.1:1 --peer-auto-tls", "--peer-crl-file: needs --peer-trusted-ca-file, or no certificate is asked for"),
-        ("--discovery=lan://demo?size=3 --listen-peer-urls=unix:///run/peer", "--initial-advertise-peer-urls: other machines cannot dial unix:///run/peer; with --discovery=lan://... give http://HOST:PORT or https://HOST:PORT"),
-        ("--listen-client-urls=http://node:1", "--listen-client-urls: bad value \"http://node:1\": give an IP address to listen on"),
-        ("--auto-compaction-mode=revision --auto-compaction-retention=1h", "--auto-compaction-retention: bad value \"1h\": give a number of revisions in mode revision"),
+        ("--peer-crl-file=x --listen-peer-urls=https://127.0.0.1:1 --initial-advertise-peer-urls=https://127.0.0.1:1 --peer-auto-tls", "--peer-crl-file requires --peer-trusted-ca-file; without it, no client certificate is requested"),
+        ("--discovery=lan://demo?size=3 --listen-peer-urls=unix:///run/peer", "--initial-advertise-peer-urls: other machines cannot connect to unix:///run/peer; with --discovery=lan://..., specify http://HOST:PORT or https://HOST:PORT"),
+        ("--listen-client-urls=http://node:1", "--listen-client-urls: bad value \"http://node:1\": specify an IP address to listen on"),
+        ("--auto-compaction-mode=revision --auto-compaction-retention=1h", "--auto-compaction-retention: bad value \"1h\": expected a number of revisions when the mode is revision"),
     ];
     for (args, want) in rows {
         assert_eq!(config(args).unwrap_err().to_string(), want, "{args}");

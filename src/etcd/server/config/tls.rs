@@ -146,7 +146,7 @@ pub fn unauthenticated_ports(settings: &Settings) -> Vec<String> {
         let urls: Vec<String> = flags.iter().flat_map(|flag| settings.list(flag)).collect();
         let is_plain = |text: &&String| url::parse(text).is_ok_and(|url| !url.encrypted);
         let (why, remedy) = match urls.iter().find(is_plain) {
-            Some(url) => (format!("{url} has no TLS"), "use https:// URLs only".to_owned()),
+            Some(url) => (format!("{url} does not use TLS"), "use https:// URLs only".to_owned()),
             None if file(settings, &format!("{prefix}trusted-ca-file")).is_none() => (
                 "no client certificate is required".to_owned(),
                 format!("set --{prefix}trusted-ca-file and --{}", names.client_cert_auth),
@@ -154,8 +154,9 @@ pub fn unauthenticated_ports(settings: &Settings) -> Vec<String> {
             None => return None,
         };
         Some(format!(
-            "the {kind} port is open: --{prefix}{replaced_by} replaces the cluster key there and {why}, so anybody \
-             who reaches it can become root on every machine; {remedy}, or remove --{prefix}{replaced_by}"
+            "the {kind} port is unauthenticated: --{prefix}{replaced_by} replaces the cluster \
+             key there and {why}, so anybody who reaches it can become root on every machine; \
+             {remedy}, or remove --{prefix}{replaced_by}"
         ))
     };
     let ports: [(&Names, &[&str]); 2] =
@@ -240,8 +241,8 @@ fn pair(settings: &Settings, certificate: &str, key: &str) -> Result<Option<(Pat
     match (file(settings, certificate), file(settings, key)) {
         (Some(certificate), Some(key)) => Ok(Some((certificate, key))),
         (None, None) => Ok(None),
-        (Some(_), None) => Err(BadConfig::new(format!("--{certificate}: needs --{key} too"))),
-        (None, Some(_)) => Err(BadConfig::new(format!("--{key}: needs --{certificate} too"))),
+        (Some(_), None) => Err(BadConfig::new(format!("--{certificate} requires --{key}"))),
+        (None, Some(_)) => Err(BadConfig::new(format!("--{key} requires --{certificate}"))),
     }
 }
 
@@ -260,19 +261,19 @@ fn plan(
     let is_plain = |text: &&String| text.starts_with("http://") || text.starts_with("unix://");
     for text in urls.iter().filter(|text| is_plain(text) && has_settings) {
         warnings.push(format!(
-            "the scheme of {kind} url {text} is HTTP while TLS is set up; it is served without"
+            "the scheme of {kind} url {text} is HTTP although TLS is configured; serving it without TLS"
         ));
     }
     let wants_names = settings.is_on(names.client_cert_auth);
     let Some(first) = parsed().find(|url| url.encrypted) else {
         if wants_names {
-            warnings.push(format!("--{} has no effect: no {kind} url is HTTPS", names.client_cert_auth));
+            warnings.push(format!("--{} has no effect: no {kind} url uses HTTPS", names.client_cert_auth));
         }
         return Ok(None);
     };
     if wants_names && trusted_ca.is_none() {
         return Err(BadConfig::new(format!(
-            "--{}: needs --{prefix}trusted-ca-file, whose certificates clients must have",
+            "--{} requires --{prefix}trusted-ca-file to verify client certificates",
             names.client_cert_auth
         )));
     }
@@ -283,13 +284,13 @@ fn plan(
             years: settings.parsed("self-signed-cert-validity"),
         }),
         (Some(_), true) => {
-            warnings.push(format!("--{} is ignored: --{prefix}cert-file is given", names.auto));
+            warnings.push(format!("--{} is ignored because --{prefix}cert-file is set", names.auto));
             None
         }
         (Some(_), false) => None,
         (None, false) => {
             return Err(BadConfig::new(format!(
-                "cannot listen on TLS for {}: KeyFile and CertFile are not presented; give \
+                "cannot listen on TLS for {}: KeyFile and CertFile are not presented; specify \
                  --{prefix}cert-file and --{prefix}key-file, or --{}",
                 first.address, names.auto
             )));
@@ -324,7 +325,7 @@ fn refuse_without_ca(settings: &Settings, names: &Names) -> Result<(), BadConfig
     match rules.into_iter().find(|rule| !settings.get(rule).is_empty()) {
         None => Ok(()),
         Some(rule) => Err(BadConfig::new(format!(
-            "--{rule}: needs --{}trusted-ca-file, or no certificate is asked for",
+            "--{rule} requires --{}trusted-ca-file; without it, no client certificate is requested",
             names.prefix
         ))),
     }

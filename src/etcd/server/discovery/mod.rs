@@ -84,7 +84,7 @@ pub async fn discover(registry: &Registry, myself: &Myself) -> Result<Cluster, D
                 format!("found {here} of {size} members, waiting for the others")
             }
             Err(Trouble::Final(error)) => return Err(error),
-            Err(Trouble::Later(why)) => format!("cannot ask {}: {why}", registry.name()),
+            Err(Trouble::Later(why)) => format!("cannot query {}: {why}", registry.name()),
         };
         if news != told {
             tracing::info!("discovery: {news}");

@@ -154,7 +154,7 @@ mod tests {
         #[rustfmt::skip]
         let rows = [
             (vec![entry("ab", 1, "x=http://x:1")],                                  "discovery: found duplicate ID ab: registered as x=http://x:1, this member is a=http://a:1"),
-            (vec![entry("ab", 1, "a=http://a:1"), entry("c", 2, "nonsense")],       "discovery: give NAME=URL,NAME=URL; \"nonsense\" has no ="),
+            (vec![entry("ab", 1, "a=http://a:1"), entry("c", 2, "nonsense")],       "discovery: expected NAME=URL,NAME=URL; \"nonsense\" has no ="),
             (vec![entry("ab", 1, "a=http://a:1"), entry("c", 2, "a=http://c:1")],   "discovery: two members have the same name: a=http://a:1,a=http://c:1"),
         ];
         for (registered, want) in rows {

@@ -22,7 +22,7 @@ pub async fn find_members(
     for text in peer_urls {
         let addresses = match url::parse(text) {
             Ok(Url { address: Address::Tcp(there), .. }) => addresses(&there.host, there.port).await,
-            Ok(_) => Err(format!("{text:?} is not on the network")),
+            Ok(_) => Err(format!("{text:?} is not a network address")),
             Err(right) => Err(format!("{text:?}: {right}")),
         };
         urls.push((text.clone(), addresses.map_err(DiscoveryError::Srv)?));

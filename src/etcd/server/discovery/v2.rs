@@ -73,5 +73,5 @@ fn json(answer: &Answer) -> Result<Value, Trouble> {
         return Err(DiscoveryError::Bad(format!("{}: {}", answer.status, text.trim())).into());
     }
     serde_json::from_slice(&answer.body)
-        .map_err(|_| DiscoveryError::Bad("the answer is not of the v2 keys API".to_owned()).into())
+        .map_err(|_| DiscoveryError::Bad("the response is not from the v2 keys API".to_owned()).into())
 }

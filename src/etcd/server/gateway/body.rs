@@ -92,7 +92,9 @@ impl Requests {
                 // The client has gone: nobody reads why this ends.
                 Some(Err(error)) => return Err(Status::cancelled(error.to_string())),
                 None if self.objects.is_cut() => {
-                    return Err(Status::invalid_argument("the request ends in the middle of an object"));
+                    return Err(Status::invalid_argument(
+                        "the request body ends in the middle of a JSON object",
+                    ));
                 }
                 None => return Ok(None),
             }

@@ -66,7 +66,7 @@ async fn ask_once(
     let asked = to_grpc(rpc, &parts.headers, Body::new(Full::from(message)));
     let mut messages = call(front, asked).await;
     let Step::Message(message) = messages.next().await? else {
-        return Err(Status::internal("no answer"));
+        return Err(Status::internal("no response"));
     };
     // What comes after it says whether it counts.
     while let Step::Message(_) = messages.next().await? {}

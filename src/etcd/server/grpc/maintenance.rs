@@ -173,7 +173,9 @@ fn send_snapshot(node: &Node, sender: &mpsc::Sender<Result<SnapshotResponse, Sta
         });
     if let Err(error) = sent {
         // Whoever asked may be gone.
-        let _ = sender.blocking_send(Err(Status::unavailable(format!("etcdserver: no snapshot: {error}"))));
+        let _ = sender.blocking_send(Err(Status::unavailable(format!(
+            "etcdserver: cannot create a snapshot: {error}"
+        ))));
     }
 }
 

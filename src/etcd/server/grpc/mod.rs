@@ -177,7 +177,7 @@ pub fn refuse(error: EtcdError) -> Status {
 /// An answer of another kind than its command: the store and this crate are
 /// not of one version.
 fn unexpected(reply: &Reply) -> Status {
-    Status::internal(format!("unexpected answer of the store: {reply:?}"))
+    Status::internal(format!("unexpected response from the store: {reply:?}"))
 }
 
 /// What a member without a vote answers; of ranges only those that may be old.

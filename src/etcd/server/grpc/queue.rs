@@ -200,7 +200,10 @@ impl Drop for Leave {
         runtime.spawn(async move {
             if let Err(status) = queues.leave(&asker, key, revision).await {
                 // The lease ends it.
-                tracing::warn!("giving up a place in a queue: {}", status.message());
+                tracing::warn!(
+                    "cannot remove a waiter from its lock or election queue: {}",
+                    status.message()
+                );
             }
         });
     }
@@ -285,7 +288,7 @@ pub(super) fn op(request: Ask) -> RequestOp {
 }
 
 pub(super) fn header_of(header: Option<ResponseHeader>) -> Result<ResponseHeader, Status> {
-    header.ok_or_else(|| Status::internal("an answer of the store without a header"))
+    header.ok_or_else(|| Status::internal("the store returned a response without a header"))
 }
 
 /// A refusal as these services pass it on. Source: etcd's, which reach the

@@ -244,10 +244,12 @@ pub fn render(text: &mut Text, detail: Detail) {
             text.value(labels, of(counts).load(Relaxed));
         }
     };
-    family("grpc_server_started_total", "Calls begun.", |counts| &counts.started);
-    family("grpc_server_msg_received_total", "Messages received.", |counts| &counts.received);
-    family("grpc_server_msg_sent_total", "Messages sent.", |counts| &counts.sent);
-    text.begin("grpc_server_handled_total", "counter", "Calls ended, by status.");
+    family("grpc_server_started_total", "Number of RPCs started.", |counts| &counts.started);
+    family("grpc_server_msg_received_total", "Number of stream messages received.", |counts| {
+        &counts.received
+    });
+    family("grpc_server_msg_sent_total", "Number of stream messages sent.", |counts| &counts.sent);
+    text.begin("grpc_server_handled_total", "counter", "Number of RPCs completed, by status code.");
     for (labels, counts) in &all {
         for (code, count) in CODES.iter().zip(&counts.handled) {
             let count = count.load(Relaxed);
@@ -258,7 +260,7 @@ pub fn render(text: &mut Text, detail: Detail) {
         }
     }
     if detail == Detail::Extensive {
-        text.begin("grpc_server_handling_seconds", "histogram", "How long calls took.");
+        text.begin("grpc_server_handling_seconds", "histogram", "RPC latency in seconds.");
         for (labels, counts) in &all {
             text.buckets(labels, &counts.took);
         }

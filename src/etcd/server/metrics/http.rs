@@ -55,11 +55,11 @@ impl HttpCalls {
         if all.is_empty() {
             return;
         }
-        text.begin("etcd_http_received_total", "counter", "Requests for keys of the v2 API.");
+        text.begin("etcd_http_received_total", "counter", "Number of v2 key requests received.");
         for (method, counts) in &*all {
             text.value(&label("method", method), counts.received);
         }
-        text.begin("etcd_http_failed_total", "counter", "Those of them that were refused, by status.");
+        text.begin("etcd_http_failed_total", "counter", "Number of failed v2 key requests, by status code.");
         for (method, counts) in &*all {
             for (status, count) in &counts.failed {
                 text.value(
@@ -68,7 +68,7 @@ impl HttpCalls {
                 );
             }
         }
-        let help = "How long the others took.";
+        let help = "Latency of successful v2 key requests in seconds.";
         text.begin("etcd_http_successful_duration_seconds", "histogram", help);
         for (method, counts) in &*all {
             text.buckets(&label("method", method), &counts.took);

@@ -24,8 +24,8 @@ pub fn render(text: &mut Text) {
     text.gauge("process_open_fds", "Open file descriptors.", open);
     text.gauge("os_fd_used", "Open file descriptors.", open);
     if let Some(most) = limit(&limits, "Max open files") {
-        text.gauge("process_max_fds", "File descriptors that may be open.", most);
-        text.gauge("os_fd_limit", "File descriptors that may be open.", most);
+        text.gauge("process_max_fds", "Maximum number of open file descriptors.", most);
+        text.gauge("os_fd_limit", "Maximum number of open file descriptors.", most);
     }
     let network = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
     if let Some(bytes) = octets(&network, "InOctets") {
@@ -38,7 +38,7 @@ pub fn render(text: &mut Text) {
     }
     // As Go's library says that there is no limit.
     let most = limit(&limits, "Max address space").unwrap_or(u64::MAX);
-    text.gauge("process_virtual_memory_max_bytes", "Address space that may be used.", most);
+    text.gauge("process_virtual_memory_max_bytes", "Maximum virtual memory size in bytes.", most);
 }
 
 fn render_stat(text: &mut Text, stat: &Stat) {
@@ -48,15 +48,15 @@ fn render_stat(text: &mut Text, stat: &Stat) {
     let page = u64::try_from(page).unwrap_or(4096);
     #[allow(clippy::cast_precision_loss, reason = "seconds, not an exact count")]
     let seconds = |count: u64| count as f64 / ticks;
-    text.begin("process_cpu_seconds_total", "counter", "Processor time, user and system.")
+    text.begin("process_cpu_seconds_total", "counter", "User and system CPU time in seconds.")
         .value("", seconds(stat.cpu_ticks));
-    text.gauge("process_resident_memory_bytes", "Memory in use.", stat.resident_pages * page);
-    text.gauge("process_virtual_memory_bytes", "Address space in use.", stat.virtual_bytes);
+    text.gauge("process_resident_memory_bytes", "Resident memory size in bytes.", stat.resident_pages * page);
+    text.gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", stat.virtual_bytes);
     let booted = fs::read_to_string("/proc/stat").unwrap_or_default();
     let booted = booted.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse::<u32>().ok());
     if let Some(booted) = booted {
         let started = f64::from(booted) + seconds(stat.start_ticks);
-        text.gauge("process_start_time_seconds", "When the process started, in Unix time.", started);
+        text.gauge("process_start_time_seconds", "Start time of the process, in Unix time.", started);
     }
 }
 

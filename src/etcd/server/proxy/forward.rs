@@ -110,7 +110,7 @@ impl Forwarder {
     async fn ask(&self, head: &Parts, message: &[u8]) -> Result<Response<Body>, Status> {
         let mut request = Request::new(frame(message));
         *request.method_mut() = head.method.clone();
-        *request.uri_mut() = head.uri.path().parse().map_err(|_| Status::internal("a path that is none"))?;
+        *request.uri_mut() = head.uri.path().parse().map_err(|_| Status::internal("invalid request path"))?;
         *request.headers_mut() = head.headers.clone();
         // The length may be another one; the host is that of the member.
         request.headers_mut().remove(http::header::CONTENT_LENGTH);

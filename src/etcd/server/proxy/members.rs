@@ -40,9 +40,9 @@ impl Members {
     /// No member answers; the last one's reason.
     pub async fn page(&self, path: &str) -> io::Result<(StatusCode, Bytes)> {
         let first = self.current.load(Ordering::Relaxed);
-        let mut last = Err(io::Error::other("there are no members"));
+        let mut last = Err(io::Error::other("no members are available"));
         for number in (first..first + self.urls.len()).map(|number| number % self.urls.len()) {
-            let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+            let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no response"));
             let page = timeout(PATIENCE, self.ask(&self.urls[number], path)).await.unwrap_or_else(late);
             let is_good = matches!(page, Ok((StatusCode::OK, _)));
             if is_good {

@@ -34,7 +34,7 @@ pub fn only_message(mut body: Bytes) -> Result<Bytes, Status> {
             Ok(body)
         }
         Some([1, ..]) => Err(Status::internal("the message is compressed, but grpc-encoding is not set")),
-        Some(_) | None => Err(Status::internal("the request is not one message")),
+        Some(_) | None => Err(Status::internal("the request must contain exactly one message")),
     }
 }
 
@@ -46,7 +46,7 @@ pub async fn decompress(body: Bytes, encoding: CompressionEncoding, limit: usize
     let mut messages = Streaming::new_request(RawDecoder, Full::new(body), Some(encoding), Some(limit));
     match (messages.message().await?, messages.message().await?) {
         (Some(message), None) => Ok(message),
-        _ => Err(Status::internal("the request is not one message")),
+        _ => Err(Status::internal("the request must contain exactly one message")),
     }
 }
 

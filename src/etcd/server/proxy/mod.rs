@@ -63,7 +63,7 @@ pub fn main(args: &[String]) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let Some(place) = start else {
-        eprintln!("etcd: give etcd grpc-proxy start [flags]");
+        eprintln!("etcd: usage: etcd grpc-proxy start [flags]");
         return ExitCode::FAILURE;
     };
     let settings = match PROXY.settle_here(&[&args[..place], &args[place + 1..]].concat(), &[]) {
@@ -182,7 +182,7 @@ async fn endpoints(settings: &Settings) -> Result<Vec<String>, String> {
             takes_all: settings.is_on("insecure-discovery"),
         };
         let (found, rejected) = records::find(&records).await?;
-        rejected.iter().for_each(|why| tracing::warn!("not asking a discovered member: {why}"));
+        rejected.iter().for_each(|why| tracing::warn!("ignoring a discovered member: {why}"));
         if !found.is_empty() {
             return Ok(found.into_iter().map(|endpoint| endpoint.url).collect());
         }
@@ -196,7 +196,11 @@ async fn endpoints(settings: &Settings) -> Result<Vec<String>, String> {
     };
     let endpoints = settings.list("endpoints").into_iter().filter(|text| !text.is_empty()).map(whole);
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-    if endpoints.is_empty() { Err("--endpoints: give HOST:PORT,HOST:PORT".to_owned()) } else { Ok(endpoints) }
+    if endpoints.is_empty() {
+        Err("--endpoints: expected HOST:PORT,HOST:PORT".to_owned())
+    } else {
+        Ok(endpoints)
+    }
 }
 
 /// What clients are shown; `None` without TLS.
@@ -233,7 +237,8 @@ fn refuse_named(certificate: &Path) -> io::Result<()> {
     match shown.first().and_then(common_name) {
         None => Ok(()),
         Some(name) => Err(io::Error::other(format!(
-            "--cert: {} has the common name {name:?}, and all clients would be that user; give one without",
+            "--cert: {} has the common name {name:?}, so all clients would act as that user; use \
+             a certificate without a common name",
             certificate.display()
         ))),
     }

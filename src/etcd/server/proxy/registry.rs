@@ -45,7 +45,7 @@ impl Registry {
                 Err(error) => {
                     let trouble = error.to_string();
                     if trouble != last_trouble {
-                        tracing::warn!("not registered below {prefix}: {trouble}");
+                        tracing::warn!("cannot register under {prefix}: {trouble}");
                         last_trouble = trouble;
                     }
                 }
@@ -59,7 +59,7 @@ impl Registry {
         let Some(prefix) = &self.place.prefix else { return };
         let request = DeleteRangeRequest { key: self.key(prefix), ..DeleteRangeRequest::default() };
         if let Ok(Err(error)) = timeout(LEAVE_PATIENCE, self.client.delete_range(request)).await {
-            tracing::warn!("still registered below {prefix}: {error}");
+            tracing::warn!("cannot deregister from {prefix}: {error}");
         }
     }
 
@@ -79,7 +79,7 @@ impl Registry {
             ..PutRequest::default()
         };
         self.client.put(put).await?;
-        tracing::info!("registered {address} below {prefix}");
+        tracing::info!("registered {address} under {prefix}");
         let mut renewals = self.client.keep_alive(lease);
         while renewals.next().await.is_some() {}
         Ok(())

@@ -152,11 +152,11 @@ async fn page(front: &Arc<Front>, request: &Request<Incoming>) -> Response<Body>
             Err(error) => respond(
                 StatusCode::BAD_GATEWAY,
                 "text/plain; charset=utf-8",
-                format!("no member answers: {error}\n"),
+                format!("no member is responding: {error}\n"),
             ),
         },
         _ if is_led(&front.members).await => health(StatusCode::OK, ""),
-        _ => health(StatusCode::SERVICE_UNAVAILABLE, "no member says that it is well"),
+        _ => health(StatusCode::SERVICE_UNAVAILABLE, "no member is healthy"),
     }
 }
 
@@ -168,7 +168,11 @@ fn health(status: StatusCode, reason: &str) -> Response<Body> {
 fn metrics(front: &Front) -> String {
     let (watchers, flows) = front.watches.flows.counts();
     let mut page = Text::default();
-    page.gauge("etcd_grpc_proxy_watchers_coalescing_total", "Watches of clients.", watchers);
-    page.gauge("etcd_grpc_proxy_watches_total", "Watches at the cluster that serve them.", flows);
+    page.gauge("etcd_grpc_proxy_watchers_coalescing_total", "Number of client watches.", watchers);
+    page.gauge(
+        "etcd_grpc_proxy_watches_total",
+        "Number of upstream watches that serve the client watches.",
+        flows,
+    );
     page.finish()
 }

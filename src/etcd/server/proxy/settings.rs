@@ -16,63 +16,113 @@ pub const PROXY: Program = Program {
     cmdline: "etcd-grpc-proxy",
     env: "ETCD_GRPC_PROXY",
     settings: &[
-        setting("endpoints", "127.0.0.1:2379", "the members: HOST:PORT,HOST:PORT or their URLs", checks::any),
-        setting("listen-addr", "127.0.0.1:23790", "where to listen: HOST:PORT", address),
-        setting("advertise-client-url", "127.0.0.1:23790", "where clients reach this proxy", checks::any),
-        setting("namespace", "", "what is put before every key", checks::any),
-        setting("resolver-prefix", "", "register below this key, with the other proxies", checks::any),
+        setting("endpoints", "127.0.0.1:2379", "comma-separated members, as HOST:PORT or URLs", checks::any),
+        setting("listen-addr", "127.0.0.1:23790", "address to listen on, HOST:PORT", address),
         setting(
-            "resolver-ttl",
-            "0",
-            "for how many seconds a registration holds without this proxy",
-            checks::number,
+            "advertise-client-url",
+            "127.0.0.1:23790",
+            "address of this proxy to advertise to clients",
+            checks::any,
         ),
-        setting("discovery-srv", "", "ask the members that the SRV records of this domain name", domain),
-        setting("discovery-srv-name", "", "by _etcd-client[-ssl]-NAME._tcp instead", label),
-        switch("insecure-discovery", "false", "records may name members without TLS", checks::boolean),
+        setting("namespace", "", "prefix added to every key", checks::any),
+        setting(
+            "resolver-prefix",
+            "",
+            "key prefix under which this proxy registers its address",
+            checks::any,
+        ),
+        setting("resolver-ttl", "0", "TTL of the registration, in seconds", checks::number),
+        setting("discovery-srv", "", "discover the members from the DNS SRV records of this domain", domain),
+        setting(
+            "discovery-srv-name",
+            "",
+            "look up _etcd-client[-ssl]-NAME._tcp instead of _etcd-client[-ssl]._tcp",
+            label,
+        ),
+        switch(
+            "insecure-discovery",
+            "false",
+            "accept SRV records for endpoints without TLS",
+            checks::boolean,
+        ),
         setting(
             "endpoints-auto-sync-interval",
             "0s",
-            "other than 0: also ask members that are added later",
+            "if not 0, also use members that are added to the cluster later",
             checks::duration,
         ),
-        setting("cacert", "", "members must have a certificate of these CAs", checks::any),
-        setting("cert", "", "what is shown to members; must name nobody", checks::any),
-        setting("key", "", "the key of --cert", checks::any),
-        switch("insecure-skip-tls-verify", "false", "believe any member's certificate", checks::boolean),
-        setting("cert-file", "", "what is shown to clients: TLS is spoken then", checks::any),
-        setting("key-file", "", "the key of --cert-file", checks::any),
-        setting("trusted-ca-file", "", "clients must have a certificate of these CAs", checks::any),
-        setting("client-crl-file", "", "certificates of clients that were revoked", checks::any),
-        switch("auto-tls", "false", "show clients a certificate that is made for it", checks::boolean),
-        setting("self-signed-cert-validity", "1", "for how many years it is valid", checks::positive),
-        setting("data-dir", "default.proxy", "where it is kept", checks::any),
+        setting("cacert", "", "CA bundle used to verify the members' certificates", checks::any),
+        setting(
+            "cert",
+            "",
+            "client certificate presented to the members; it must have no common name",
+            checks::any,
+        ),
+        setting("key", "", "private key file for --cert", checks::any),
+        switch(
+            "insecure-skip-tls-verify",
+            "false",
+            "skip verification of the members' certificates (insecure)",
+            checks::boolean,
+        ),
+        setting("cert-file", "", "server certificate presented to clients; enables TLS", checks::any),
+        setting("key-file", "", "private key file for --cert-file", checks::any),
+        setting("trusted-ca-file", "", "CA bundle used to verify client certificates", checks::any),
+        setting("client-crl-file", "", "revocation list (CRL) for client certificates", checks::any),
+        switch(
+            "auto-tls",
+            "false",
+            "serve clients with a generated self-signed certificate",
+            checks::boolean,
+        ),
+        setting(
+            "self-signed-cert-validity",
+            "1",
+            "validity of the self-signed certificate, in years",
+            checks::positive,
+        ),
+        setting("data-dir", "default.proxy", "directory for the self-signed certificate", checks::any),
         setting(
             "listen-cipher-suites",
             "",
-            "suites of TLS 1.2 for clients (default: all good ones)",
+            "TLS 1.2 cipher suites for clients (default: all secure suites)",
             checks::any,
         ),
-        setting("max-send-bytes", "1572864", "largest request to a member", checks::number),
-        setting("max-recv-bytes", "2147483647", "largest answer of a member", checks::number),
-        setting("max-concurrent-streams", "4294967295", "requests at a time of one client", checks::number),
-        setting("metrics-addr", "", "a URL to serve /metrics and /health at as well", checks::any),
+        setting(
+            "max-send-bytes",
+            "1572864",
+            "maximum size of a request to a member, in bytes",
+            checks::number,
+        ),
+        setting(
+            "max-recv-bytes",
+            "2147483647",
+            "maximum size of a response from a member, in bytes",
+            checks::number,
+        ),
+        setting(
+            "max-concurrent-streams",
+            "4294967295",
+            "maximum number of concurrent requests per client",
+            checks::number,
+        ),
+        setting("metrics-addr", "", "additional URL on which to serve /metrics and /health", checks::any),
         setting(
             "grpc-keepalive-min-time",
             "5s",
-            "accepted, without effect: clients may ping as they like",
+            "accepted, without effect: client pings are not rate-limited",
             checks::duration,
         ),
         setting(
             "grpc-keepalive-interval",
             "2h0m0s",
-            "a client that is silent for so long is pinged; 0: never",
+            "idle time after which a client is pinged; 0 disables pings",
             checks::duration,
         ),
         setting(
             "grpc-keepalive-timeout",
             "20s",
-            "and gone if it does not answer for so long",
+            "time to wait for a ping response before the connection is closed",
             checks::duration,
         ),
         setting(
@@ -84,29 +134,29 @@ pub const PROXY: Program = Program {
         setting(
             "dial-keepalive-timeout",
             "20s",
-            "accepted, without effect: a member's answer to a ping may take 5s",
+            "accepted, without effect: the keepalive timeout for members is always 5s",
             checks::duration,
         ),
         switch(
             "permit-without-stream",
             "false",
-            "accepted, without effect: members are pinged while there are requests",
+            "accepted, without effect: members are pinged only while requests are active",
             checks::boolean,
         ),
         switch(
             "experimental-serializable-ordering",
             "false",
-            "accepted: reads never go back in any case",
+            "accepted for compatibility; reads are always monotonic",
             checks::boolean,
         ),
         setting(
             "experimental-leasing-prefix",
             "",
-            "accepted, without effect: every read asks the members",
+            "accepted, without effect: reads are never cached",
             checks::any,
         ),
         switch("enable-pprof", "false", "accepted, without effect: there is no profiler", checks::boolean),
-        switch("debug", "false", "say more", checks::boolean),
+        switch("debug", "false", "enable debug logging", checks::boolean),
     ],
 };
 
@@ -140,13 +190,13 @@ pub fn place(settings: &Settings) -> Result<Place, String> {
     let ttl_s: i64 = settings.parsed::<u32>("resolver-ttl").into();
     let prefix = settings.given("resolver-prefix").map(str::to_owned);
     match (&prefix, ttl_s) {
-        (Some(_), 0) => return Err("--resolver-prefix: needs --resolver-ttl, in seconds".to_owned()),
-        (None, 1..) => return Err("--resolver-ttl: needs --resolver-prefix".to_owned()),
+        (Some(_), 0) => return Err("--resolver-prefix requires --resolver-ttl, in seconds".to_owned()),
+        (None, 1..) => return Err("--resolver-ttl requires --resolver-prefix".to_owned()),
         (_, _) => {}
     }
     let advertised = settings.get("advertise-client-url").to_owned();
     if prefix.is_some() && advertised.is_empty() {
-        return Err("--resolver-prefix: needs --advertise-client-url".to_owned());
+        return Err("--resolver-prefix requires --advertise-client-url".to_owned());
     }
     Ok(Place { advertised, prefix, ttl_s })
 }
@@ -156,8 +206,8 @@ pub fn pair(settings: &Settings, certificate: &str, key: &str) -> Result<Option<
     match (settings.given(certificate), settings.given(key)) {
         (Some(certificate), Some(key)) => Ok(Some((certificate.into(), key.into()))),
         (None, None) => Ok(None),
-        (Some(_), None) => Err(format!("--{certificate}: needs --{key} too")),
-        (None, Some(_)) => Err(format!("--{key}: needs --{certificate} too")),
+        (Some(_), None) => Err(format!("--{certificate} requires --{key}")),
+        (None, Some(_)) => Err(format!("--{key} requires --{certificate}")),
     }
 }
 
@@ -194,9 +244,9 @@ mod tests {
         let rows = [
             ("",                                       Ok((None, 0))),
             ("--resolver-prefix=p --resolver-ttl=60",  Ok((Some("p"), 60))),
-            ("--resolver-prefix=p",                    Err("--resolver-prefix: needs --resolver-ttl, in seconds")),
-            ("--resolver-ttl=60",                      Err("--resolver-ttl: needs --resolver-prefix")),
-            ("--resolver-prefix=p --resolver-ttl=60 --advertise-client-url=", Err("--resolver-prefix: needs --advertise-client-url")),
+            ("--resolver-prefix=p",                    Err("--resolver-prefix requires --resolver-ttl, in seconds")),
+            ("--resolver-ttl=60",                      Err("--resolver-ttl requires --resolver-prefix")),
+            ("--resolver-prefix=p --resolver-ttl=60 --advertise-client-url=", Err("--resolver-prefix requires --advertise-client-url")),
         ];
         for (line, want) in rows {
             let found = place(&settle(line)).map(|place| (place.prefix, place.ttl_s));

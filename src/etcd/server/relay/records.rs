@@ -62,6 +62,6 @@ async fn check(url: &str, tls: &ClientTls) -> Result<(), String> {
     match timeout(HANDSHAKE, shake).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(format!("{url:?}: {error}")),
-        Err(_) => Err(format!("{url:?}: no answer in {} s", HANDSHAKE.as_secs())),
+        Err(_) => Err(format!("{url:?}: timed out after {} s", HANDSHAKE.as_secs())),
     }
 }

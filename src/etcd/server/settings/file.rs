@@ -66,7 +66,7 @@ pub(super) fn parse(text: &str) -> Result<Said, BadFile> {
     match whole.content {
         Content::Nothing => {}
         Content::Map(pairs) => read_all(pairs, None, &mut said)?,
-        Content::Text(_) | Content::List(_) => return Err(BadFile::new(whole.line, "give KEY: VALUE")),
+        Content::Text(_) | Content::List(_) => return Err(BadFile::new(whole.line, "expected KEY: VALUE")),
     }
     Ok(said)
 }
@@ -92,7 +92,7 @@ fn read_all(
             (Some((_, keys)), _, _) => {
                 let keys: Vec<&str> = keys.iter().map(|(key, _)| *key).collect();
                 let what =
-                    format!("{key} is a section; below it, indented, there may be {}", keys.join(", "));
+                    format!("{key} is a section; expected indented keys below it: {}", keys.join(", "));
                 return Err(BadFile::new(line, what));
             }
             (None, None, _) => said.warnings.push(format!("line {line}: {}", unknown(&key, &known, section))),
@@ -103,7 +103,7 @@ fn read_all(
                     let value = as_flag(setting, &text)
                         .map_err(|right| BadFile::new(line, format!("{key}: bad value {text:?}: {right}")))?;
                     if said.settings.insert(setting.name, value).is_some() {
-                        said.warnings.push(format!("line {line}: {key} is given again, this one counts"));
+                        said.warnings.push(format!("line {line}: duplicate key {key}; using this value"));
                     }
                 }
             }
@@ -113,10 +113,10 @@ fn read_all(
 }
 
 fn unknown(key: &str, known: &str, section: Option<&Section>) -> String {
-    let Some((section, keys)) = section else { return format!("unknown key {key} is passed over") };
+    let Some((section, keys)) = section else { return format!("ignoring unknown key {key}") };
     match keys.iter().find(|(_, flag)| *flag == known) {
-        Some((right, _)) => format!("unknown key {key} of {section} is passed over; it is {right} there"),
-        None => format!("unknown key {key} of {section} is passed over"),
+        Some((right, _)) => format!("ignoring unknown key {key} in {section}; did you mean {right}?"),
+        None => format!("ignoring unknown key {key} in {section}"),
     }
 }
 
@@ -130,9 +130,10 @@ fn text(key: &str, value: Value) -> Result<String, BadFile> {
                 items.into_iter().map(|item| text(key, item)).collect::<Result<_, _>>()?;
             Ok(items.join(","))
         }
-        Content::Map(_) => {
-            Err(BadFile::new(value.line, format!("{key} takes a value, not a map; put it in quotes")))
-        }
+        Content::Map(_) => Err(BadFile::new(
+            value.line,
+            format!("{key} expects a value, not a map; put the value in quotes"),
+        )),
     }
 }
 
@@ -229,11 +230,11 @@ mod tests {
     fn unknown_keys_are_told_and_passed_over() {
         #[rustfmt::skip]
         let rows = [
-            ("nonsense: [a]\nname: x",                             "line 1: unknown key nonsense is passed over"),
-            ("name: y\nname: x",                                   "line 2: name is given again, this one counts"),
-            ("name: x\nsecure: {key: a}",                          "line 2: unknown key secure is passed over"),
-            ("name: x\npeer-transport-security:\n  ca-file: b",    "line 3: unknown key ca-file of peer-transport-security is passed over"),
-            ("name: x\npeer-transport-security:\n  peer-cert-file: b", "line 3: unknown key peer-cert-file of peer-transport-security is passed over; it is cert-file there"),
+            ("nonsense: [a]\nname: x",                             "line 1: ignoring unknown key nonsense"),
+            ("name: y\nname: x",                                   "line 2: duplicate key name; using this value"),
+            ("name: x\nsecure: {key: a}",                          "line 2: ignoring unknown key secure"),
+            ("name: x\npeer-transport-security:\n  ca-file: b",    "line 3: ignoring unknown key ca-file in peer-transport-security"),
+            ("name: x\npeer-transport-security:\n  peer-cert-file: b", "line 3: ignoring unknown key peer-cert-file in peer-transport-security; did you mean cert-file?"),
         ];
         for (text, want) in rows {
             let said = parse(text).unwrap();
@@ -246,11 +247,11 @@ mod tests {
     fn what_cannot_be_right_is_named_with_its_line() {
         #[rustfmt::skip]
         let rows = [
-            ("nonsense",                                   "line 1: give KEY: VALUE"),
-            ("name: a\nheartbeat-interval: often",         "line 2: heartbeat-interval: bad value \"often\": give a whole number from 1 up"),
-            ("enable-v2: 1.5",                             "line 1: enable-v2: bad value \"1.5\": give true or false"),
-            ("log-rotation-config-json: {maxsize: 1}",     "line 1: log-rotation-config-json takes a value, not a map; put it in quotes"),
-            ("socket-options: a",                          "line 1: socket-options is a section; below it, indented, there may be reuse-port, reuse-address"),
+            ("nonsense",                                   "line 1: expected KEY: VALUE"),
+            ("name: a\nheartbeat-interval: often",         "line 2: heartbeat-interval: bad value \"often\": expected a positive integer"),
+            ("enable-v2: 1.5",                             "line 1: enable-v2: bad value \"1.5\": expected true or false"),
+            ("log-rotation-config-json: {maxsize: 1}",     "line 1: log-rotation-config-json expects a value, not a map; put the value in quotes"),
+            ("socket-options: a",                          "line 1: socket-options is a section; expected indented keys below it: reuse-port, reuse-address"),
         ];
         for (text, want) in rows {
             assert_eq!(parse(text).unwrap_err().to_string(), want, "{text}");

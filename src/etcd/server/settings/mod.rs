@@ -117,10 +117,11 @@ fn settle_by(path: &Path, given: &Settings, layers: &Layers<'_>) -> Result<Settl
     let bad = variables.filter(|name| env(name) != good_env(name));
     let others: Vec<String> = settings.passed_over().iter().cloned().chain(bad).collect();
     if !others.is_empty() {
-        warnings.push(format!("{shown} has the last word; passed over: {}", others.join(", ")));
+        warnings.push(format!("{shown} takes precedence; ignoring {}", others.join(", ")));
     }
     let beside = beside(&settings);
-    let note = (!beside.is_empty()).then(|| format!("beside {shown}, these count: {}", beside.join(", ")));
+    let note = (!beside.is_empty())
+        .then(|| format!("in addition to {shown}, these settings apply: {}", beside.join(", ")));
     let without_variables = without_variables(first, &settings, layers)?;
     Ok(Settled { settings, warnings, note, without_variables, protected: Protected::default() })
 }

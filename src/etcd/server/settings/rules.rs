@@ -7,7 +7,7 @@ use crate::config::{Cluster, Discovery};
 
 pub(super) fn name(value: &str) -> Result<(), String> {
     match value {
-        value if value.contains(['=', ',']) => Err("a name has no = and no comma".to_owned()),
+        value if value.contains(['=', ',']) => Err("a name must not contain = or a comma".to_owned()),
         _ => Ok(()),
     }
 }
@@ -34,7 +34,7 @@ pub(super) fn discovery(value: &str) -> Result<(), String> {
         "" => Ok(()),
         value if value.starts_with("http://") || value.starts_with("https://") => {
             let is_url = value.parse::<http::Uri>().is_ok_and(|uri| uri.path().len() > 1);
-            is_url.then_some(()).ok_or_else(|| "give http://HOST/PATH/TOKEN".to_owned())
+            is_url.then_some(()).ok_or_else(|| "expected http://HOST/PATH/TOKEN".to_owned())
         }
         value => value.parse::<Discovery>().map(drop),
     }
@@ -45,7 +45,7 @@ pub(super) fn http_proxy(value: &str) -> Result<(), String> {
     match url::parse(value) {
         _ if value.is_empty() => Ok(()),
         Ok(url) if !url.encrypted && url.address.tcp().is_some() => Ok(()),
-        Ok(_) | Err(_) => Err("give http://HOST:PORT".to_owned()),
+        Ok(_) | Err(_) => Err("expected http://HOST:PORT".to_owned()),
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn http_proxy(value: &str) -> Result<(), String> {
 pub(crate) fn domain(value: &str) -> Result<(), String> {
     match value.is_empty() || proa_base::dns::is_name(value) {
         true => Ok(()),
-        false => Err("give a domain name such as example.com".to_owned()),
+        false => Err("expected a domain name such as example.com".to_owned()),
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn label(value: &str) -> Result<(), String> {
     // `_etcd-server-ssl-` and this are one label of at most 63 letters.
     match value.len() <= 46 && value.chars().all(is_part) {
         true => Ok(()),
-        false => Err("give up to 46 letters, digits, - or _".to_owned()),
+        false => Err("expected up to 46 letters, digits, dashes or underscores".to_owned()),
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) fn retention(value: &str) -> Result<(), String> {
     if value.is_empty() || is_number || proa_base::duration::parse(value).is_ok() {
         return Ok(());
     }
-    Err("give hours or revisions as a number, or a duration such as 30m".to_owned())
+    Err("expected a number of hours or revisions, or a duration such as 30m".to_owned())
 }
 
 /// In either case, as etcd takes them.
@@ -100,7 +100,7 @@ pub(super) fn rotation(value: &str) -> Result<(), String> {
 
 /// Source: etcd, for which less than nothing is no quota.
 pub(super) fn quota(value: &str) -> Result<(), String> {
-    value.parse::<i64>().map(drop).map_err(|_| "give a whole number".to_owned())
+    value.parse::<i64>().map(drop).map_err(|_| "expected a whole number".to_owned())
 }
 
 pub(super) fn optional_duration(value: &str) -> Result<(), String> {
@@ -129,17 +129,17 @@ pub(super) fn auth_token(value: &str) -> Result<(), String> {
 }
 
 pub(super) fn leave_out(value: &str) -> Result<(), String> {
-    if value.is_empty() { Ok(()) } else { Err("not supported, leave it out".to_owned()) }
+    if value.is_empty() { Ok(()) } else { Err("not supported; remove this setting".to_owned()) }
 }
 
 pub(super) fn one_of(value: &str, choices: &[&str]) -> Result<(), String> {
-    if choices.contains(&value) { Ok(()) } else { Err(format!("give {}", choices.join(" or "))) }
+    if choices.contains(&value) { Ok(()) } else { Err(format!("expected {}", choices.join(" or "))) }
 }
 
 pub(super) fn years(value: &str) -> Result<(), String> {
     // The end must be a date that every implementation can read.
     match value.parse::<u32>() {
         Ok(1..=100) => Ok(()),
-        Ok(_) | Err(_) => Err("give a number of years from 1 to 100".to_owned()),
+        Ok(_) | Err(_) => Err("expected a number of years from 1 to 100".to_owned()),
     }
 }

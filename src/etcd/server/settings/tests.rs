@@ -15,14 +15,14 @@ fn every_default_passes_its_own_check() {
 fn what_cannot_be_honoured_is_refused_by_name() {
     #[rustfmt::skip]
     let rows = [
-        ("--ca-file=x",                "--ca-file: bad value \"x\": not supported, leave it out"),
-        ("--enable-v2=2",              "--enable-v2: bad value \"2\": give true or false"),
-        ("--listen-client-urls=x://127.0.0.1:1", "--listen-client-urls: bad value \"x://127.0.0.1:1\": give http://HOST:PORT, https://HOST:PORT or unix://SOCKET"),
-        ("--tls-min-version=TLS1.1",   "--tls-min-version: bad value \"TLS1.1\": give TLS1.2 or TLS1.3"),
-        ("--experimental-x=1",         "unknown flag --experimental-x; etcd --help lists what there is"),
-        ("--discovery=ftp://x",        "--discovery: bad value \"ftp://x\": give lan://NAME?size=N with N from 1 to 9"),
+        ("--ca-file=x",                "--ca-file: bad value \"x\": not supported; remove this setting"),
+        ("--enable-v2=2",              "--enable-v2: bad value \"2\": expected true or false"),
+        ("--listen-client-urls=x://127.0.0.1:1", "--listen-client-urls: bad value \"x://127.0.0.1:1\": expected http://HOST:PORT, https://HOST:PORT or unix://SOCKET"),
+        ("--tls-min-version=TLS1.1",   "--tls-min-version: bad value \"TLS1.1\": expected TLS1.2 or TLS1.3"),
+        ("--experimental-x=1",         "unknown flag --experimental-x; run 'etcd --help' for usage"),
+        ("--discovery=ftp://x",        "--discovery: bad value \"ftp://x\": expected lan://NAME?size=N with N from 1 to 9"),
         ("--proxy=readonly",           "--proxy: bad value \"readonly\": give on or off"),
-        ("--initial-cluster=a",        "--initial-cluster: bad value \"a\": give NAME=URL,NAME=URL; \"a\" has no ="),
+        ("--initial-cluster=a",        "--initial-cluster: bad value \"a\": expected NAME=URL,NAME=URL; \"a\" has no ="),
     ];
     for (args, want) in rows {
         let args = [args.to_owned()];

@@ -73,13 +73,13 @@ pub(super) fn read(text: &str) -> Result<Value, BadFile> {
             Event::Scalar(text, style, anchor, _) => (anchor, Value { line, content: scalar(&text, style) }),
             Event::Alias(anchor) => match anchors.get(&anchor) {
                 Some(known) => (0, Value { line, ..known.clone() }),
-                None => return Err(BadFile::new(line, "an alias stands inside of what it is for")),
+                None => return Err(BadFile::new(line, "an alias refers to the node that contains it")),
             },
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
                 if open.len() == DEEPEST {
                     return Err(BadFile::new(
                         line,
-                        format!("more than {DEEPEST} lists and maps in each other"),
+                        format!("lists and maps are nested more than {DEEPEST} levels deep"),
                     ));
                 }
                 let is_map = matches!(event, Event::MappingStart(..));
@@ -102,7 +102,7 @@ pub(super) fn read(text: &str) -> Result<Value, BadFile> {
         if count > MOST_VALUES {
             return Err(BadFile::new(
                 line,
-                format!("more than {MOST_VALUES} values, aliases counted as what they repeat"),
+                format!("more than {MOST_VALUES} values after expanding aliases"),
             ));
         }
         if anchor > 0 {
@@ -147,7 +147,7 @@ fn close(open: Open) -> Result<Value, BadFile> {
                 pairs.push((name, key.line, Value { line: value.line, content }))
             }
             (Content::Nothing | Content::List(_) | Content::Map(_), _) => {
-                return Err(BadFile::new(key.line, "a key is a word: give KEY: VALUE"));
+                return Err(BadFile::new(key.line, "a key must be a scalar: expected KEY: VALUE"));
             }
         }
     }
@@ -159,23 +159,24 @@ fn close(open: Open) -> Result<Value, BadFile> {
 
 /// What a part of the parser's words comes from most often, and what would be right then.
 const ADVICE: [(&str, &str); 7] = [
-    ("simple key", "give KEY: VALUE"),
+    ("simple key", "expected KEY: VALUE"),
     (
         "mapping values",
-        "keys of one section stand in one column; a value with \": \" in it belongs in quotes",
+        "the keys of a section must have the same indentation, and a value that contains \": \" \
+         must be quoted",
     ),
-    ("<document start>", "keys of one section stand in one column"),
-    ("escape", "\\ means something in \"; put the value in ' instead"),
-    ("quoted scalar", "a quote is not closed, or something stands behind it"),
-    ("unexpected character", "put the value in quotes, its first character means something in YAML"),
-    ("anchor or alias", "put the value in quotes, its first character means something in YAML"),
+    ("<document start>", "the keys of a section must have the same indentation"),
+    ("escape", "invalid escape sequence in double quotes; use single quotes for values that contain \\"),
+    ("quoted scalar", "unterminated quote, or text after the closing quote"),
+    ("unexpected character", "the value starts with a YAML special character; put it in quotes"),
+    ("anchor or alias", "the value starts with a YAML special character; put it in quotes"),
 ];
 
 /// The parser speaks of tokens, and notices some faults in the line after theirs.
 fn not_yaml(text: &str, line: usize, why: &str) -> BadFile {
     let tab = text.lines().position(|line| line.trim_start_matches(' ').starts_with('\t'));
     if let Some(at) = tab.filter(|at| *at < line) {
-        return BadFile::new(at + 1, "indent with spaces, YAML knows no tabs");
+        return BadFile::new(at + 1, "YAML does not allow tabs for indentation; use spaces");
     }
     let is_text = |line: &str| !line.trim().is_empty() && !line.trim().starts_with('#');
     let before = text.lines().take(line.saturating_sub(1)).enumerate();
@@ -184,7 +185,7 @@ fn not_yaml(text: &str, line: usize, why: &str) -> BadFile {
     let line = last.map_or(line, |(at, _)| at + 1);
     match ADVICE.iter().find(|(part, _)| why.contains(part)) {
         Some((_, right)) => BadFile::new(line, *right),
-        None => BadFile::new(line, format!("this is no YAML: {why}")),
+        None => BadFile::new(line, format!("invalid YAML: {why}")),
     }
 }
 
@@ -238,18 +239,18 @@ mod tests {
     fn what_is_no_yaml_is_told_with_its_line() {
         #[rustfmt::skip]
         let rows = [
-            ("a:\n\tb: c",                "line 2: indent with spaces, YAML knows no tabs"),
-            ("a: b\nc\n\n# d",             "line 2: give KEY: VALUE"),
-            ("a: b\n  c: d",              "line 2: keys of one section stand in one column; a value with \": \" in it belongs in quotes"),
-            ("  a: b\nc: d",              "line 2: keys of one section stand in one column"),
-            ("a: \"b\nc: d",              "line 1: a quote is not closed, or something stands behind it"),
-            ("a: 'b' c",                  "line 1: a quote is not closed, or something stands behind it"),
-            ("a: \"C:\\data\"",           "line 1: \\ means something in \"; put the value in ' instead"),
-            ("a: *",                      "line 1: put the value in quotes, its first character means something in YAML"),
-            ("a: @b",                     "line 1: put the value in quotes, its first character means something in YAML"),
-            ("a: {b: c",                  "line 1: this is no YAML: while parsing a flow mapping, did not find expected ',' or '}'"),
-            ("a: b\n[c]: d",              "line 2: a key is a word: give KEY: VALUE"),
-            ("a: &x [*x]",                "line 1: an alias stands inside of what it is for"),
+            ("a:\n\tb: c",                "line 2: YAML does not allow tabs for indentation; use spaces"),
+            ("a: b\nc\n\n# d",             "line 2: expected KEY: VALUE"),
+            ("a: b\n  c: d",              "line 2: the keys of a section must have the same indentation, and a value that contains \": \" must be quoted"),
+            ("  a: b\nc: d",              "line 2: the keys of a section must have the same indentation"),
+            ("a: \"b\nc: d",              "line 1: unterminated quote, or text after the closing quote"),
+            ("a: 'b' c",                  "line 1: unterminated quote, or text after the closing quote"),
+            ("a: \"C:\\data\"",           "line 1: invalid escape sequence in double quotes; use single quotes for values that contain \\"),
+            ("a: *",                      "line 1: the value starts with a YAML special character; put it in quotes"),
+            ("a: @b",                     "line 1: the value starts with a YAML special character; put it in quotes"),
+            ("a: {b: c",                  "line 1: invalid YAML: while parsing a flow mapping, did not find expected ',' or '}'"),
+            ("a: b\n[c]: d",              "line 2: a key must be a scalar: expected KEY: VALUE"),
+            ("a: &x [*x]",                "line 1: an alias refers to the node that contains it"),
         ];
         for (text, want) in rows {
             assert_eq!(read(text).unwrap_err().to_string(), want, "{text}");

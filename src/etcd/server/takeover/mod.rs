@@ -31,7 +31,8 @@ const STAGING: &str = "taken-over";
 pub enum TakeoverError {
     /// There is no v3 database.
     #[error(
-        "{} has no snap/db: the directory is incomplete, or from an etcd before 3.0; in that case start etcd 3.4 on it once",
+        "{} has no snap/db: the directory is incomplete or from an etcd older than 3.0, in which \
+         case you must start etcd 3.4 on it once",
         .0.display()
     )]
     NoDatabase(PathBuf),
@@ -48,7 +49,7 @@ pub enum TakeoverError {
         wal_dir: PathBuf,
     },
     /// etcd is running.
-    #[error("etcd runs on {}; stop it first", .0.display())]
+    #[error("etcd is running on {}; stop it first", .0.display())]
     Runs(PathBuf),
     /// The data cannot be migrated with certainty.
     #[error("cannot migrate the etcd data in {}: {why}. Nothing was changed. {}", folder.display(), remedy(folder, why))]
@@ -84,8 +85,8 @@ pub enum TakeoverError {
 fn remedy(folder: &Path, why: &MigrationError) -> String {
     match why {
         MigrationError::Ambiguous { .. } => {
-            "Start the original etcd once with --snapshot-count=1, so that it applies its WAL to its database, stop it \
-             when it is healthy, and start Proa again"
+            "Start upstream etcd once with --snapshot-count=1, so that it applies its WAL to its \
+             database, stop it when it is healthy, and start Proa again"
                 .to_owned()
         }
         MigrationError::Clustered { .. } => format!(
@@ -98,11 +99,11 @@ fn remedy(folder: &Path, why: &MigrationError) -> String {
             "Migrate a current member, or continue with these data anyway: --force-new-cluster".to_owned()
         }
         MigrationError::CorruptAlarm => {
-            "Restore a snapshot, or check the data with the original etcd and run etcdctl alarm disarm".to_owned()
+            "Restore a snapshot, or check the data with upstream etcd and run etcdctl alarm disarm".to_owned()
         }
         MigrationError::Damaged(_) | MigrationError::Corrupt(_) => {
-            "If the original etcd still starts on them, run etcdctl snapshot save and restore that snapshot; \
-             otherwise restore a backup"
+            "If upstream etcd still starts with this data, run etcdctl snapshot save and restore \
+             that snapshot; otherwise restore a backup"
                 .to_owned()
         }
     }
@@ -147,7 +148,8 @@ fn perform(config: &Config, folder: &Path) -> Result<(), TakeoverError> {
     let moved = archive::unmark(data_dir).and_then(|()| move_into(&staging, data_dir));
     moved.map_err(io_error("move the new data into", data_dir))?;
     tracing::info!(
-        "took over the data of etcd in {}: revision {}, {} key versions from its database, {} requests from its WAL",
+        "migrated the etcd data in {}: revision {}, {} key versions from its database, {} \
+         requests from its WAL",
         folder.display(),
         found.head.revision,
         found.versions,

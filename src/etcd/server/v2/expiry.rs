@@ -17,7 +17,7 @@ pub async fn run(node: Node) {
         while is_due(&node) {
             let command = Command { op: Some(Op::V2Expire(V2Expire { now_ns: now_ns() })) };
             if let Err(error) = node.propose_as_member(command).await {
-                tracing::warn!("v2 nodes whose time is over stay for now: {error}");
+                tracing::warn!("cannot delete expired v2 keys, will retry: {error}");
                 break;
             }
         }

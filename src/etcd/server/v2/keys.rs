@@ -204,7 +204,7 @@ fn event_of(reply: Result<Reply, EtcdError>) -> Result<Arc<V2Event>, V2Error> {
     match reply.map_err(internal)? {
         Reply::V2(done) => done,
         other => {
-            let why = format!("unexpected answer of the store: {other:?}");
+            let why = format!("unexpected response from the store: {other:?}");
             Err(V2Error::of_request(V2Code::RaftInternal, why))
         }
     }

@@ -154,11 +154,11 @@ async fn peer_urls(request: http::Request<Incoming>) -> Result<Vec<String>, (Sta
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
     let Ok(body) = body::read(request.into_body(), MAX_BODY_BYTES).await else {
-        return bad("the body is larger than 64 KiB or was cut off");
+        return bad("the request body is truncated or larger than 64 KiB");
     };
     let json: serde_json::Value = match serde_json::from_slice(&body) {
         Ok(json) => json,
-        Err(error) => return bad(&format!("give {{\"peerURLs\":[\"http://HOST:PORT\"]}}: {error}")),
+        Err(error) => return bad(&format!("expected {{\"peerURLs\":[\"http://HOST:PORT\"]}}: {error}")),
     };
     let urls = json.get("peerURLs").and_then(|urls| urls.as_array().cloned()).unwrap_or_default();
     if urls.is_empty() {
@@ -166,7 +166,7 @@ async fn peer_urls(request: http::Request<Incoming>) -> Result<Vec<String>, (Sta
     }
     let mut peer_urls = Vec::new();
     for item in urls {
-        let Some(text) = item.as_str().map(str::trim) else { return bad("a URL is text") };
+        let Some(text) = item.as_str().map(str::trim) else { return bad("a URL must be a string") };
         let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
         if !matches!(scheme, "http" | "https" | "unix" | "unixs") {
             return bad(&format!("URL scheme must be http, https, unix, or unixs: {text}"));

@@ -76,7 +76,7 @@ pub fn role(front: &Front, name: &str) -> Result<Option<Role>, V2Error> {
 fn read<T>(front: &Front, below: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>, V2Error> {
     match stored(front, below) {
         Ok(value) => parse(&value).map(Some).ok_or_else(|| {
-            V2Error::of_request(V2Code::RaftInternal, format!("what is stored at {below} cannot be read"))
+            V2Error::of_request(V2Code::RaftInternal, format!("cannot parse the data stored at {below}"))
         }),
         Err(error) if error.code == V2Code::KeyNotFound => Ok(None),
         Err(error) => Err(error),

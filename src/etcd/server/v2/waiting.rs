@@ -36,7 +36,7 @@ pub struct Wanted {
 /// Answers at once with the headers, and with events as they come.
 pub async fn answer(front: &Arc<Front>, v2: &Arc<V2>, wanted: Wanted) -> Result<Response<Body>, V2Error> {
     let place = v2.hub.join(&wanted.watch).ok_or_else(|| {
-        V2Error::of_request(V2Code::RaftInternal, "too many clients wait for changes on this member")
+        V2Error::of_request(V2Code::RaftInternal, "too many clients are waiting for changes on this member")
     })?;
     // After joining: what this state does not have will be offered.
     let asked = front.node.view().v2.index;

@@ -60,7 +60,7 @@ pub fn import(bolt: &Bolt<'_>, past: Past, store: &mut Store<'_>) -> Result<Impo
     })?;
     let revision = last.map_or(Head::EMPTY.revision, |last| last.main);
     let head = bump(Head { revision, compact_revision: compact_revision(bolt)? }, past)
-        .ok_or_else(|| BadFile::Io("the bumped revision is beyond all numbers".to_owned()))?;
+        .ok_or_else(|| BadFile::Io("the bumped revision overflows".to_owned()))?;
     store((keys::HEAD.to_vec(), head.encode()));
     bolt.each("lease", &mut |key, value| put_lease(store, key, value))?;
     put_auth(bolt, store)?;
@@ -69,7 +69,7 @@ pub fn import(bolt: &Bolt<'_>, past: Past, store: &mut Store<'_>) -> Result<Impo
             store((key.to_vec(), value.to_vec()));
             Ok(())
         }
-        false => Err(bad(V2_BUCKET, key, "it is no part of the v2 tree")),
+        false => Err(bad(V2_BUCKET, key, "it is not a valid v2 record")),
     })?;
     Ok(Imported { head, versions })
 }
@@ -92,22 +92,22 @@ fn put_version(
     key: &[u8],
     value: &[u8],
 ) -> Result<Place, BadFile> {
-    let (place, kind) = split_revision_key(key).ok_or_else(|| bad("key", key, "it is no revision"))?;
+    let (place, kind) = split_revision_key(key).ok_or_else(|| bad("key", key, "it is not a revision"))?;
     if last >= Some(place) {
-        return Err(bad("key", key, "there is another change of this revision"));
+        return Err(bad("key", key, "duplicate revision"));
     }
     // `etcdutl snapshot restore --bump-revision` marks the new revision with an empty entry.
     if value.is_empty() {
         return Ok(place);
     }
-    let kv = read_kv(value).ok_or_else(|| bad("key", key, "its value is no entry"))?;
+    let kv = read_kv(value).ok_or_else(|| bad("key", key, "its value is not a key-value record"))?;
     let Kv { key: name, mod_revision, record } = kv;
     match kind {
         Kind::Tombstone => tombstone(name, place).into_iter().for_each(store),
         Kind::Put | Kind::PutApart
             if mod_revision != place.main || record.create_revision > place.main || record.version < 1 =>
         {
-            return Err(bad("key", key, "the entry is of another revision"));
+            return Err(bad("key", key, "the record's revision does not match its key"));
         }
         Kind::Put | Kind::PutApart => record.entries(name, place).for_each(store),
     }
@@ -156,7 +156,7 @@ fn compact_revision(bolt: &Bolt<'_>) -> Result<i64, BadFile> {
     bolt.each("meta", &mut |key, value| {
         if matches!(key, b"scheduledCompactRev" | b"finishedCompactRev") {
             let (place, _) =
-                split_revision_key(value).ok_or_else(|| bad("meta", key, "it is no revision"))?;
+                split_revision_key(value).ok_or_else(|| bad("meta", key, "it is not a revision"))?;
             newest = newest.max(place.main);
         }
         Ok(())
@@ -165,9 +165,9 @@ fn compact_revision(bolt: &Bolt<'_>) -> Result<i64, BadFile> {
 }
 
 fn put_lease(store: &mut Store<'_>, key: &[u8], value: &[u8]) -> Result<(), BadFile> {
-    let lease = Lease::decode(value).map_err(|_| bad("lease", key, "its value is no lease"))?;
+    let lease = Lease::decode(value).map_err(|_| bad("lease", key, "its value is not a lease"))?;
     if lease.id.to_be_bytes() != key || lease.id == 0 {
-        return Err(bad("lease", key, "the lease has another id"));
+        return Err(bad("lease", key, "the lease ID does not match its key"));
     }
     let record = LeaseRecord { granted_ttl: lease.ttl, remaining_ttl: lease.remaining_ttl };
     store((keys::lease(lease.id), record.encode()));
@@ -180,7 +180,7 @@ fn put_auth(bolt: &Bolt<'_>, store: &mut Store<'_>) -> Result<(), BadFile> {
         match key {
             b"authEnabled" => head.enabled = value == [1],
             b"authRevision" => {
-                let number = value.try_into().map_err(|_| bad("auth", key, "it is no number"))?;
+                let number = value.try_into().map_err(|_| bad("auth", key, "it is not a number"))?;
                 head.revision = u64::from_be_bytes(number).max(1);
             }
             _ => {}
@@ -189,14 +189,14 @@ fn put_auth(bolt: &Bolt<'_>, store: &mut Store<'_>) -> Result<(), BadFile> {
     })?;
     store((keys::AUTH_HEAD.to_vec(), head.encode_to_vec()));
     bolt.each("authRoles", &mut |key, value| {
-        let role = Role::decode(value).map_err(|_| bad("authRoles", key, "its value is no role"))?;
-        std::str::from_utf8(key).map_err(|_| bad("authRoles", key, "the name is no text"))?;
+        let role = Role::decode(value).map_err(|_| bad("authRoles", key, "its value is not a role"))?;
+        std::str::from_utf8(key).map_err(|_| bad("authRoles", key, "the name is not valid UTF-8"))?;
         store(([keys::AUTH_ROLE, key].concat(), role.encode_to_vec()));
         Ok(())
     })?;
     bolt.each("authUsers", &mut |key, value| {
-        let user = User::decode(value).map_err(|_| bad("authUsers", key, "its value is no user"))?;
-        std::str::from_utf8(key).map_err(|_| bad("authUsers", key, "the name is no text"))?;
+        let user = User::decode(value).map_err(|_| bad("authUsers", key, "its value is not a user"))?;
+        std::str::from_utf8(key).map_err(|_| bad("authUsers", key, "the name is not valid UTF-8"))?;
         let mut roles = user.roles;
         roles.sort();
         let stored = AuthUser {

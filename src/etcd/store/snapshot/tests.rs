@@ -224,7 +224,7 @@ fn a_key_that_is_no_revision_is_named() {
     let bytes = Slice(&file);
     let bolt = Bolt::open(&bytes).unwrap();
     let error = import(&bolt, Past::Kept, &mut |_| {}).unwrap_err();
-    assert_eq!(error.to_string(), "the entry x of the bucket key cannot be read: it is no revision");
+    assert_eq!(error.to_string(), "cannot read entry x in bucket key: it is not a revision");
 }
 
 #[test]

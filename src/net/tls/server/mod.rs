@@ -190,7 +190,7 @@ impl ServerTls {
             if first.is_some_and(|first| first.is_ascii_uppercase()) {
                 stream.write_all(PLAIN_ANSWER).await?;
             }
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "tls: it does not speak TLS"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "tls: the client does not use TLS"));
         }
         let stream = TlsAcceptor::from(config.get()).accept(stream).await?;
         let name = names_clients.then(|| client_name(stream.get_ref().1)).flatten();

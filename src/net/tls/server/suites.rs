@@ -25,7 +25,7 @@ impl Versions {
     pub fn between(min: &str, max: &str) -> Result<Self, TlsError> {
         match (min, max) {
             ("TLS1.3", "TLS1.2") => Err(TlsError::Setting(
-                "--tls-min-version: TLS1.3 is above --tls-max-version, which is TLS1.2".to_owned(),
+                "--tls-min-version (TLS1.3) is higher than --tls-max-version (TLS1.2)".to_owned(),
             )),
             ("TLS1.3", _) => Ok(Self::Only13),
             (_, "TLS1.2") => Ok(Self::Only12),
@@ -49,7 +49,7 @@ impl Versions {
 pub fn check_version(value: &str) -> Result<(), String> {
     match value {
         "" | "TLS1.2" | "TLS1.3" => Ok(()),
-        _ => Err("give TLS1.2 or TLS1.3".to_owned()),
+        _ => Err("expected TLS1.2 or TLS1.3".to_owned()),
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
         let Some(suite) = known.iter().find(|suite| is_named(suite.suite(), name)) else {
             let names: Vec<String> = known.iter().map(|suite| name_of(suite.suite())).collect();
             return Err(TlsError::Setting(format!(
-                "unexpected TLS cipher suite {name:?}; there are {}",
+                "unexpected TLS cipher suite {name:?}; supported suites: {}",
                 names.join(", ")
             )));
         };

@@ -89,7 +89,7 @@ impl fmt::Display for Status {
         }
         for Told { id, why } in &self.suspects {
             let (id, why) = (printable(id), printable(why));
-            writeln!(f, "{id}\t{why}; locksmithctl clear {id} lets machines boot it")?;
+            writeln!(f, "{id}\t{why}; to allow it, run locksmithctl clear {id}")?;
         }
         if !self.group.is_empty() {
             writeln!(f, "\nLOCK GROUP\n{}", printable(&self.group))?;
@@ -114,7 +114,8 @@ fn explain(holder: &str, record: Option<&Record>) -> String {
     {
         let held_s = now_unix_s().saturating_sub(intent.since_unix_s);
         return format!(
-            "reboots, for {held_s} s; stays until it is back ({}), or locksmithctl unlock {holder}",
+            "rebooting for {held_s} s; locked until it is back ({}) or you run locksmithctl \
+             unlock {holder}",
             intent.by
         );
     }
@@ -122,10 +123,11 @@ fn explain(holder: &str, record: Option<&Record>) -> String {
     told.unwrap_or_else(|| match standing(record) {
         Standing::Foreign => {
             format!(
-                "locked by another program; until locksmithctl unlock {holder}, or update.foreign-lock-limit"
+                "locked by another program, until you run locksmithctl unlock {holder} or \
+                 update.foreign-lock-limit expires"
             )
         }
-        _ => format!("locked by hand; stays until locksmithctl unlock {holder}"),
+        _ => format!("locked manually, until you run locksmithctl unlock {holder}"),
     })
 }
 

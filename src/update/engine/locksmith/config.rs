@@ -16,8 +16,8 @@ use crate::settings::{Endpoints, Refused, endpoints, settle};
 const PERMITS: [&str; 5] =
     ["reboot-strategy", "reboot-window-start", "reboot-window-length", "endpoints", "etcd-certfile"];
 
-const NO_STORE: &str = "update.reboot-strategy=etcd-lock needs a store: set update.endpoints";
-const OFF: &str = "update.reboot-strategy is off, or there was no update server at the start";
+const NO_STORE: &str = "update.reboot-strategy=etcd-lock requires a store; set update.endpoints";
+const OFF: &str = "update.reboot-strategy is off, or no update server was configured at startup";
 
 /// When a staged update is booted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

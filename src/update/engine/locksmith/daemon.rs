@@ -63,7 +63,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
 }
 
 async fn watch(config: &Config) -> Result<(), Error> {
-    let for_people = format!("reboots are for people here: {}", config.permit.why_off);
+    let for_people = format!("automatic reboots are disabled: {}", config.permit.why_off);
     if config.endpoints.urls.is_empty() && config.permit.strategy == Strategy::Off {
         tracing::info!("{for_people}");
         let _ = notify(&format!("STATUS={for_people}"));
@@ -88,7 +88,7 @@ async fn watch(config: &Config) -> Result<(), Error> {
                 if !config.endpoints.urls.is_empty()
                     && let Err(error) = rounds.once().await
                 {
-                    tracing::debug!("cannot look at the reboot lock: {}", proa_base::cli::chain(&error));
+                    tracing::debug!("cannot read the reboot lock: {}", proa_base::cli::chain(&error));
                 }
                 rounds.without_lock().await
             }
@@ -99,7 +99,7 @@ async fn watch(config: &Config) -> Result<(), Error> {
                 (config.interval, for_people.clone())
             }
             Ok(outcome) => (pause(config, outcome), outcome_line(outcome)),
-            Err(error) => (ERROR_PAUSE, format!("cannot go on: {}", proa_base::cli::chain(error))),
+            Err(error) => (ERROR_PAUSE, format!("cannot continue: {}", proa_base::cli::chain(error))),
         };
         if !line.is_empty() {
             // What `systemctl status` shows, and `locksmithctl status`.
@@ -130,8 +130,8 @@ fn pause(config: &Config, outcome: &Outcome) -> Duration {
 fn outcome_line(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Rested(Why::NothingPending) => Why::NothingPending.to_string(),
-        Outcome::Rested(why) => format!("waits: {why}"),
-        Outcome::LetGo(why) => format!("gave up the reboot lock: {why}"),
+        Outcome::Rested(why) => format!("waiting: {why}"),
+        Outcome::LetGo(why) => format!("released the reboot lock: {why}"),
         Outcome::Acted | Outcome::GoesDown => String::new(),
     }
 }

@@ -46,7 +46,9 @@ pub async fn look(socket: Option<&Path>) -> (Drain, bool) {
     let Some(socket) = socket else { return (Drain::Absent, false) };
     if !socket.exists() {
         let shown = socket.display();
-        let text = format!("{shown} does not exist (a machine without fleetd has an empty update.fleet=)");
+        let text = format!(
+            "{shown} does not exist (on a machine without fleetd, set update.fleet= to an empty value)"
+        );
         return (Drain::Unknown(text), false);
     }
     match get(socket).await {
@@ -65,12 +67,12 @@ pub async fn look(socket: Option<&Path>) -> (Drain, bool) {
 
 fn tell(remaining: &[Remaining]) -> String {
     let one = |unit: &Remaining| match unit.reason.as_str() {
-        "" => format!("{} is on its way", unit.name),
-        reason => format!("{} stays: {reason}", unit.name),
+        "" => format!("{} is being moved", unit.name),
+        reason => format!("{} cannot be moved: {reason}", unit.name),
     };
     let mut text = remaining.iter().take(MAX_NAMED).map(one).collect::<Vec<_>>().join("; ");
     if remaining.len() > MAX_NAMED {
-        text.push_str(&format!("; {} more", remaining.len() - MAX_NAMED));
+        text.push_str(&format!("; and {} more", remaining.len() - MAX_NAMED));
     }
     text
 }
@@ -146,7 +148,7 @@ fn accept(answer: &Answer) -> Result<&[u8], Error> {
         status => {
             let text = String::from_utf8_lossy(&answer.body);
             Err(Error::Fleet(format!(
-                "it answered {status}: {}",
+                "the response was {status}: {}",
                 text.trim().chars().take(200).collect::<String>()
             )))
         }

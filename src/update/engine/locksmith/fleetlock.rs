@@ -31,7 +31,7 @@ async fn listen(address: &str) -> TcpListener {
     loop {
         match host::listen(address).await {
             Ok(listener) => {
-                tracing::info!("serves FleetLock on {address}");
+                tracing::info!("serving FleetLock on {address}");
                 return listener;
             }
             Err(error) if !told => {
@@ -94,9 +94,9 @@ async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refu
     let body = match tokio::time::timeout(REQUEST_TIMEOUT, reading).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) => {
-            return Err(Refusal::new(400, "bad_request", format!("the body cannot be read: {error}")));
+            return Err(Refusal::new(400, "bad_request", format!("cannot read the request body: {error}")));
         }
-        Err(_) => return Err(Refusal::new(408, "bad_request", "the body did not arrive")),
+        Err(_) => return Err(Refusal::new(408, "bad_request", "the request body was not received")),
     };
     let client = client(&body)?;
     let failed = |error: Error| Refusal::new(503, operation.failure(), proa_base::cli::chain(&error));
@@ -119,7 +119,7 @@ async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refu
     }
     let (before, after) = changed?;
     if before != after {
-        let verb = if takes { "took" } else { "gave back" };
+        let verb = if takes { "took" } else { "released" };
         tracing::info!("FleetLock: {} {verb} the reboot lock", client.id);
         let operation = if takes { "take reboot lock" } else { "release reboot lock" };
         let object = format!("{}/{}", client.group, client.id);

@@ -83,9 +83,9 @@ pub fn is_good(boot_record: &Path) -> Result<(), String> {
     let disk =
         Disk::open_known(&record.disk, Path::new("/sys/class/block")).map_err(|error| error.to_string())?;
     let slots = Slots::find(disk).map_err(|error| error.to_string())?;
-    let slots = slots.ok_or_else(|| format!("{} has no slots any more", record.disk.display()))?;
+    let slots = slots.ok_or_else(|| format!("{} no longer has slots", record.disk.display()))?;
     let index = slots.index_of_number(record.slot);
-    let index = index.ok_or_else(|| format!("partition {} is no slot any more", record.slot))?;
+    let index = index.ok_or_else(|| format!("partition {} is no longer a slot", record.slot))?;
     match slots.flags(index).successful() {
         true => Ok(()),
         false => Err(format!("{} is not marked successful", slots.name(index))),
@@ -116,7 +116,7 @@ impl Bus {
         if let Some(live) = &self.live {
             return Ok(live.clone());
         }
-        let socket = self.socket.clone().ok_or_else(|| Error::Bus("there is no message bus".to_owned()))?;
+        let socket = self.socket.clone().ok_or_else(|| Error::Bus("D-Bus is not available".to_owned()))?;
         let connecting = async {
             let stream = UnixStream::connect(&socket).await.map_err(|error| Error::Bus(error.to_string()))?;
             let builder = Builder::unix_stream(stream).method_timeout(CALL_TIMEOUT);
@@ -124,7 +124,7 @@ impl Bus {
         };
         let live = match tokio::time::timeout(CALL_TIMEOUT, connecting).await {
             Ok(live) => live?,
-            Err(_) => return Err(Error::Bus("no answer".to_owned())),
+            Err(_) => return Err(Error::Bus("no response".to_owned())),
         };
         tokio::spawn(listen(live.clone(), Arc::clone(&self.ready)));
         self.live = Some(live.clone());
@@ -167,7 +167,7 @@ impl Bus {
         command.args(["--no-block", "reboot"]).stdin(Stdio::null()).stdout(Stdio::null());
         match command.status().await {
             Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(Error::Reboot(format!("{first}; systemctl reboot ended with {status}"))),
+            Ok(status) => Err(Error::Reboot(format!("{first}; systemctl reboot failed: {status}"))),
             Err(error) => Err(Error::Reboot(format!("{first}; cannot run systemctl: {error}"))),
         }
     }

@@ -78,22 +78,21 @@ async fn own_member(store: &Store, voters: &[Member]) -> Result<Option<u64>, Str
     let status = store.own.status(StatusRequest {}).await;
     let status = status.map_err(|error| {
         let why = proa_base::cli::chain(&error);
-        format!("cannot tell which member is this machine's: the first endpoint does not answer: {why}")
+        format!("cannot identify this machine's store member: the first endpoint is not responding: {why}")
     })?;
     let asked = status.header.map_or(0, |header| header.member_id);
     match candidates.contains(&asked) {
         true => Ok(Some(asked)),
-        false => {
-            Err("cannot tell which member is this machine's: the first endpoint is none of those here; \
-                      put this machine's own first"
-                .to_owned())
-        }
+        false => Err("cannot identify this machine's store member: the first endpoint is not local; list \
+                 this machine's own endpoint first"
+            .to_owned()),
     }
 }
 
 /// Whether a member runs here, by its peer URLs: one machine's client URLs may lead to another.
 async fn place(member: &Member, locals: &[IpAddr]) -> Place {
-    let tell = |why: &str| format!("cannot tell whether member {:x} is this machine's: {why}", member.id);
+    let tell =
+        |why: &str| format!("cannot determine whether member {:x} runs on this machine: {why}", member.id);
     let mut place = match member.peer_urls.as_slice() {
         [] => Place::Unknown(tell("it has no peer URL")),
         [..] => Place::Elsewhere,
@@ -116,7 +115,7 @@ async fn is_here(url: &str, locals: &[IpAddr]) -> Result<bool, String> {
     };
     let found = match timeout(LOOKUP_TIMEOUT, lookup(&host, 0)).await {
         Ok(found) => found.map_err(|error| error.to_string())?,
-        Err(_) => return Err("the name service does not answer".to_owned()),
+        Err(_) => return Err("the DNS lookup timed out".to_owned()),
     };
     let addresses: Vec<IpAddr> = found.into_iter().map(|address| address.ip().to_canonical()).collect();
     match addresses.is_empty() {
@@ -171,7 +170,7 @@ mod tests {
         assert_eq!(find(&["http://192.0.2.9:2380", "http://[2001:db8::1]:2380"]), Place::Elsewhere);
         for unknown in [&["http://no-such-host.invalid:2380"][..], &[], &["192.0.2.1"]] {
             let Place::Unknown(why) = find(unknown) else { panic!("{unknown:?}") };
-            assert!(why.starts_with("cannot tell whether member a is this machine's: "), "{why}");
+            assert!(why.starts_with("cannot determine whether member a runs on this machine: "), "{why}");
         }
     }
 }

@@ -38,13 +38,13 @@ pub enum Error {
     #[error(transparent)]
     Refused(#[from] proa_update_model::reboot::semaphore::Refused),
     /// Others change the lock all the time.
-    #[error("the reboot lock is being changed by others, try again")]
+    #[error("the reboot lock is being modified concurrently; try again")]
     Contended,
     /// The cluster init did not do what was asked.
     #[error("fleetd: {0}")]
     Fleet(String),
     /// The message bus, or who should be on it.
-    #[error("the message bus: {0}")]
+    #[error("D-Bus: {0}")]
     Bus(String),
     /// systemd did not take the order.
     #[error("cannot reboot: {0}")]

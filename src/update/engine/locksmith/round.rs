@@ -176,7 +176,7 @@ impl Rounds {
         match member {
             0 => Ok(()),
             member if is_back(member) => Ok(()),
-            member => Err(format!("its member {member:x} of the store is not back yet")),
+            member => Err(format!("this machine's store member {member:x} has not rejoined yet")),
         }
     }
 
@@ -229,17 +229,17 @@ impl Rounds {
             Step::TakeLock => {
                 let new = lock.semaphore.lock(&me)?;
                 if self.store.swap(&self.config.group, lock, &new).await? {
-                    tracing::info!("took the reboot lock");
+                    tracing::info!("acquired the reboot lock");
                 }
             }
             Step::Drain => {
-                tracing::info!("asks the units of this machine to leave");
+                tracing::info!("draining this machine");
                 if let Some(socket) = &self.config.fleet {
-                    fleet::drain(socket, "it is about to reboot").await?;
+                    fleet::drain(socket, "about to reboot").await?;
                 }
             }
             Step::HandOver(to) => {
-                tracing::info!("makes member {to:x} the leader of the store");
+                tracing::info!("transferring the store's leadership to member {to:x}");
                 members::hand_over(&self.store, members, to).await?;
             }
             Step::Commit(intent) => self.decide(&intent, records).await?,
@@ -259,7 +259,7 @@ impl Rounds {
                 let key = suspect_key(&suspect.version);
                 if self.store.commit(vec![records.unchanged(&key)], vec![delete(&key)]).await? {
                     tracing::info!(
-                        "release {} is not suspect any more: it runs here and is good",
+                        "release {} is no longer suspect: it is running and healthy on this machine",
                         self.running
                     );
                 }
@@ -277,7 +277,8 @@ impl Rounds {
                 ops.extend(suspect.as_ref().map(put_suspect));
                 if self.store.commit(guards, ops).await? {
                     tracing::warn!(
-                        "machine {holder} is given up: its lease ended while it held the reboot lock"
+                        "machine {holder} is declared dead: its lease expired while it held the \
+                         reboot lock"
                     );
                     if let Some(suspect) = suspect {
                         tracing::warn!("release {} is suspect: {}", suspect.version, suspect.reason);
@@ -287,7 +288,7 @@ impl Rounds {
             Reap::Remove { holder } => {
                 let new = lock.semaphore.unlock(&holder)?;
                 if self.store.swap(&self.config.group, lock, &new).await? {
-                    tracing::warn!("took the reboot lock from {holder}, which is gone");
+                    tracing::warn!("revoked the reboot lock of dead machine {holder}");
                 }
             }
         }
@@ -312,7 +313,7 @@ impl Rounds {
             vec![exists(&holder_key(me)), records.unchanged(&intent_key(me)), records.unchanged(&turn_key())];
         let ops = vec![put_intent(me, intent), put_turn(me)];
         if self.store.commit(guards, ops).await? {
-            tracing::info!("decided to reboot{}", into(&intent.version));
+            tracing::info!("rebooting{}", into(&intent.version));
         }
         Ok(())
     }
@@ -336,7 +337,7 @@ impl Rounds {
             if !self.store.swap(&group, &read, &new).await? {
                 return Ok(Outcome::Acted);
             }
-            tracing::info!("gave the reboot lock back: {why}");
+            tracing::info!("released the reboot lock: {why}");
         }
         // Without an intent the key is a person's, who holds the lock in this machine's name.
         if intent.is_some() {
@@ -374,12 +375,12 @@ impl Rounds {
 /// How a phase is told to people.
 pub fn tell(intent: &Intent, is_alive: bool, now_unix_s: u64) -> String {
     let doing = match intent.phase {
-        Phase::Held => "prepares to reboot",
+        Phase::Held => "preparing to reboot",
         Phase::Rebooting => "reboots",
-        Phase::GivenUp => "was given up while it wanted to reboot",
+        Phase::GivenUp => "declared dead while preparing to reboot",
     };
     let held_s = now_unix_s.saturating_sub(intent.since_unix_s);
-    let life = if is_alive { "is alive" } else { "is not heard" };
+    let life = if is_alive { "alive" } else { "not responding" };
     format!("{doing}{}, for {held_s} s, {life} ({})", into(&intent.version), intent.by)
 }
 

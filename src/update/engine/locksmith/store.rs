@@ -184,7 +184,7 @@ impl Store {
     /// One request to the keys API, of the members in turn. A change is asked of
     /// the next member only when the one before was not reached.
     async fn keys(&self, method: Method, path: &str, body: String) -> Result<Result<Node, KeysError>, Error> {
-        let mut last = Error::Keys("no endpoint was given".to_owned());
+        let mut last = Error::Keys("no endpoint is configured".to_owned());
         for place in &self.places {
             let form = "application/x-www-form-urlencoded";
             match ask(place, method.clone(), path, form, body.clone()).await {
@@ -431,7 +431,7 @@ fn understand(answer: &Answer) -> Option<Result<Node, KeysError>> {
 fn tell(answer: &Answer) -> String {
     let text = String::from_utf8_lossy(&answer.body);
     let line: String = text.trim().chars().take(200).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    format!("the keys API answered {}: {line}", answer.status)
+    format!("the v2 keys API responded with {}: {line}", answer.status)
 }
 
 impl From<KeysError> for Error {

@@ -31,7 +31,7 @@ impl Header {
         // Other sectors have no partition table: those of a CD.
         let Some(size) = geometry.block_size() else { return Err(Fault::NoHeader) };
         if sector.len() != size.as_usize() {
-            return Err(Fault::Unreadable(format!("{} bytes instead of a sector", sector.len())));
+            return Err(Fault::Unreadable(format!("{} bytes instead of a full sector", sector.len())));
         }
         // The crate looks for it where the primary is.
         let mut disk = Cursor::new([&vec![0; sector.len()], sector].concat());
@@ -52,10 +52,10 @@ impl Header {
             return refuse("header size", fields.header_size_le.into());
         }
         if fields.current_lba != lba {
-            return refuse("own sector", fields.current_lba);
+            return refuse("header sector", fields.current_lba);
         }
         if fields.backup_lba > last || fields.backup_lba == lba {
-            return refuse("sector of the other copy", fields.backup_lba);
+            return refuse("sector of the alternate header", fields.backup_lba);
         }
         if self.usable().is_empty() || fields.last_usable > last {
             return refuse("last usable sector", fields.last_usable);
@@ -137,7 +137,7 @@ impl Header {
     /// # Errors
     /// [`Fault::DoesNotFit`] when the header does not belong to this place.
     pub(super) fn writes(&self, place: Place, entries: &[u8]) -> Result<[Step; 2], Fault> {
-        let misplaced = || Fault::DoesNotFit { field: "own sector", value: self.fields.current_lba };
+        let misplaced = || Fault::DoesNotFit { field: "header sector", value: self.fields.current_lba };
         let size = self.geometry.block_size().ok_or(Fault::NoHeader)?;
         let mut disk = Sheet::new(self.entries_offset(), entries);
         let mut fields = self.fields.clone();

@@ -65,7 +65,7 @@ impl Envelope {
     /// [`Refusal::TooLarge`] and [`Refusal::BadForm`]; nothing of it is believed
     /// yet when there is no error.
     pub fn parse(bytes: &[u8]) -> Result<Self, Refusal> {
-        at_most("bytes of an envelope", bytes.len(), ENVELOPE_BYTES_MAX)?;
+        at_most("envelope size in bytes", bytes.len(), ENVELOPE_BYTES_MAX)?;
         let written: Written =
             serde_json::from_slice(bytes).map_err(|error| bad("envelope")(error.to_string()))?;
         at_most("key sets", written.keys.len(), CHAIN_MAX)?;
@@ -81,7 +81,7 @@ impl Envelope {
         }
         for link in written.keys {
             if !link.keys.is_empty() {
-                return Err(bad("envelope")("a key set has key sets of its own".to_owned()));
+                return Err(bad("envelope")("key sets must not be nested".to_owned()));
             }
             envelope.keys.push(Self::read(link)?);
         }

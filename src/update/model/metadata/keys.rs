@@ -33,7 +33,7 @@ impl TryFrom<String> for ReleaseKey {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let bytes = STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or("a key is 32 bytes in base64")
+        bytes.map(Self).ok_or("a key must be 32 bytes in base64")
     }
 }
 
@@ -60,7 +60,7 @@ impl TryFrom<String> for KeyId {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let bytes = unhex(&text).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or("the name of a key is 16 lower-case hex digits")
+        bytes.map(Self).ok_or("a key ID must be 16 lowercase hexadecimal digits")
     }
 }
 
@@ -92,15 +92,19 @@ impl KeySet {
     /// # Errors
     /// [`Refusal::BadForm`] when it is none or could never be satisfied.
     pub fn parse(bytes: &[u8]) -> Result<Self, Refusal> {
-        at_most("bytes of a key set", bytes.len(), super::ENVELOPE_BYTES_MAX)?;
+        at_most("key set size in bytes", bytes.len(), super::ENVELOPE_BYTES_MAX)?;
         let set: Self = parse_signed(bytes, "key set", TYPE)?;
         at_most("keys", set.keys.len(), KEYS_MAX)?;
         let ids: BTreeSet<KeyId> = set.keys.iter().map(ReleaseKey::id).collect();
         if ids.len() != set.keys.len() {
-            return Err(bad("key set")("two of its keys are the same".to_owned()));
+            return Err(bad("key set")("it contains a duplicate key".to_owned()));
         }
         if !(1..=ids.len()).contains(&set.threshold) {
-            return Err(bad("key set")(format!("{} of {} keys have to sign", set.threshold, ids.len())));
+            return Err(bad("key set")(format!(
+                "invalid threshold of {} for {} keys",
+                set.threshold,
+                ids.len()
+            )));
         }
         Ok(set)
     }

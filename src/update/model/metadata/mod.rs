@@ -115,7 +115,7 @@ fn bare(app: &str) -> &str {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Something has more bytes or members than any honest one.
-    #[error("{what}: {count}, of at most {most}")]
+    #[error("{what}: {count} exceeds the limit of {most}")]
     TooLarge {
         /// What was counted.
         what: &'static str,
@@ -134,11 +134,12 @@ pub enum Refusal {
     },
     /// No signature is by a key of the set.
     #[error(
-        "not signed by any trusted key: a release takes the keys that this machine's image was made with"
+        "not signed by any trusted key: sign releases with the keys that this machine's image \
+         was built with"
     )]
     WrongKey,
     /// Too few signatures by different keys of the set are right.
-    #[error("{valid} good signatures by trusted keys, of {needed} that are needed")]
+    #[error("only {valid} of {needed} required signatures are valid")]
     NotEnoughSignatures {
         /// How many are right.
         valid: usize,
@@ -146,7 +147,7 @@ pub enum Refusal {
         needed: usize,
     },
     /// The chain does not go on from the trusted key set.
-    #[error("key set {epoch} does not follow key set {trusted}")]
+    #[error("key set {epoch} is not the successor of key set {trusted}")]
     KeyGap {
         /// The epoch of the link.
         epoch: u64,
@@ -154,7 +155,7 @@ pub enum Refusal {
         trusted: u64,
     },
     /// Its time is over.
-    #[error("the release expired on {} and it is {}, UTC", utc(*.expires_unix_s), utc(*.now_unix_s))]
+    #[error("the release expired on {}, and it is now {} UTC", utc(*.expires_unix_s), utc(*.now_unix_s))]
     Expired {
         /// When it expired.
         expires_unix_s: u64,
@@ -162,7 +163,7 @@ pub enum Refusal {
         now_unix_s: u64,
     },
     /// It is not newer than what runs.
-    #[error("version {offered} is not newer than {running}, which runs")]
+    #[error("version {offered} is not newer than the running version {running}")]
     Older {
         /// The release.
         offered: String,
@@ -170,7 +171,7 @@ pub enum Refusal {
         running: String,
     },
     /// It is not the one that a person asked for.
-    #[error("version {offered} was offered, and {wanted} was asked for")]
+    #[error("version {offered} was offered instead of the requested version {wanted}")]
     Unwanted {
         /// The release.
         offered: String,
@@ -178,7 +179,7 @@ pub enum Refusal {
         wanted: String,
     },
     /// What runs is too old for it.
-    #[error("version {running} runs; the release can be installed from {minimum} on")]
+    #[error("the release requires version {minimum} or later, but the running version is {running}")]
     BelowMinimum {
         /// The oldest version that may install it.
         minimum: String,
@@ -186,7 +187,7 @@ pub enum Refusal {
         running: String,
     },
     /// It is for another system.
-    #[error("the release is for the application {offered}; this is {ours}")]
+    #[error("the release is for application {offered}, not {ours}")]
     WrongApp {
         /// The release's.
         offered: String,

@@ -79,10 +79,10 @@ impl Release {
         for payload in &release.payloads {
             let wrong = |wrong: &str| bad("release")(format!("payload {:?}: {wrong}", payload.name));
             if !is_name(&payload.name) {
-                return Err(wrong("its name is not one of letters, digits and ._+-"));
+                return Err(wrong("its name may contain only letters, digits and ._+-"));
             }
             if !names.insert(&payload.name) {
-                return Err(wrong("its name stands there twice"));
+                return Err(wrong("its name is listed twice"));
             }
             let expected = release.expected(payload, 0);
             expected.check().map_err(|fault: Fault| wrong(&fault.to_string()))?;

@@ -47,7 +47,7 @@ pub enum BadMessage {
         wanted: &'static str,
     },
     /// It is of a protocol that is not spoken here.
-    #[error("protocol {0:?} is not spoken here; give \"3.0\"")]
+    #[error("unsupported protocol version {0:?}; expected \"3.0\"")]
     OtherProtocol(String),
     /// An element that has to be there is not.
     #[error("<{0}> is missing")]

@@ -167,7 +167,7 @@ impl Event {
 
 fn number(event: &Element, attribute: &'static str) -> Result<Option<u32>, BadMessage> {
     let Some(text) = event.get(attribute) else { return Ok(None) };
-    let bad = |_| BadMessage::Attribute { element: "event", attribute, problem: "give a whole number" };
+    let bad = |_| BadMessage::Attribute { element: "event", attribute, problem: "expected a whole number" };
     // Some clients write the flags of an error code as a sign.
     let number = text.parse::<i64>().map_err(bad)?;
     Ok(Some(number as u32))
@@ -205,7 +205,7 @@ impl AppRequest {
     fn read(app: &Element) -> Result<Self, BadMessage> {
         let app_id = app.text("appid");
         if app_id.is_empty() {
-            let problem = "it is missing; give the application's id";
+            let problem = "it is missing; expected the application ID";
             return Err(BadMessage::Attribute { element: "app", attribute: "appid", problem });
         }
         let update_check = |check: &Element| UpdateCheck {

@@ -69,7 +69,7 @@ fn ids_are_compared_bare() {
 #[test]
 fn what_is_no_request_is_refused() {
     let bad_event =
-        |attribute| BadMessage::Attribute { element: "event", attribute, problem: "give a whole number" };
+        |attribute| BadMessage::Attribute { element: "event", attribute, problem: "expected a whole number" };
     let app = |inner: &str| format!("<request protocol='3.0'><app appid='a'>{inner}</app></request>");
     #[rustfmt::skip]
     let rows = [

@@ -124,14 +124,14 @@ impl PostInstall {
         let bad = |attribute, problem| BadMessage::Attribute { element: "action", attribute, problem };
         let sha256 = action.text("sha256");
         if STANDARD.decode(&sha256).map_or(0, |digest| digest.len()) != 32 {
-            return Err(bad("sha256", "give the SHA-256 of the payload in base64"));
+            return Err(bad("sha256", "expected the SHA-256 of the payload in base64"));
         }
         let release_metadata = match action.get("ReleaseMetadata") {
             None => None,
             Some(text) => {
                 let bare = text.trim_end_matches('=');
                 let bytes = URL_SAFE_NO_PAD.decode(bare);
-                Some(bytes.map_err(|_| bad("ReleaseMetadata", "give the envelope in base64url"))?)
+                Some(bytes.map_err(|_| bad("ReleaseMetadata", "expected the envelope in base64url"))?)
             }
         };
         Ok(Self {
@@ -164,7 +164,7 @@ impl Package {
         Ok(Self {
             name,
             sha1: package.text("hash"),
-            size_bytes: size_bytes.ok_or_else(|| bad("size", "give a number of bytes"))?,
+            size_bytes: size_bytes.ok_or_else(|| bad("size", "expected a number of bytes"))?,
             sha256_hex: package.text("hash_sha256"),
         })
     }
@@ -252,7 +252,7 @@ impl CheckAnswer {
             Some(_) | None => Err(BadMessage::Attribute {
                 element: "updatecheck",
                 attribute: "status",
-                problem: "give ok, noupdate or error-...",
+                problem: "expected ok, noupdate or error-...",
             }),
         }
     }

@@ -102,9 +102,9 @@ fn answers_without_what_an_update_needs_are_refused() {
         ("urls",      "others",      BadMessage::NoElement("urls")),
         ("<url ",     "<other ",     BadMessage::NoElement("url")),
         ("name=\"proa-0.2.0.full\"", "name=\"\"", BadMessage::Attribute { element: "package", attribute: "name", problem: "it is missing" }),
-        ("size=\"1000\"", "size=\"-1\"",  BadMessage::Attribute { element: "package", attribute: "size", problem: "give a number of bytes" }),
-        ("q6urq6u",   "q6ur",        BadMessage::Attribute { element: "action", attribute: "sha256", problem: "give the SHA-256 of the payload in base64" }),
-        ("eyJzaWduZWQiOiIifQ", "eyJz!", BadMessage::Attribute { element: "action", attribute: "ReleaseMetadata", problem: "give the envelope in base64url" }),
+        ("size=\"1000\"", "size=\"-1\"",  BadMessage::Attribute { element: "package", attribute: "size", problem: "expected a number of bytes" }),
+        ("q6urq6u",   "q6ur",        BadMessage::Attribute { element: "action", attribute: "sha256", problem: "expected the SHA-256 of the payload in base64" }),
+        ("eyJzaWduZWQiOiIifQ", "eyJz!", BadMessage::Attribute { element: "action", attribute: "ReleaseMetadata", problem: "expected the envelope in base64url" }),
     ];
     for (from, to, want) in rows {
         let to = if from == to { "others" } else { to };

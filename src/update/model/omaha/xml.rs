@@ -29,7 +29,7 @@ pub enum XmlError {
     #[error("the document is larger than {DOCUMENT_BYTES_MAX} bytes")]
     TooLarge,
     /// The document is not in UTF-8.
-    #[error("the document is not in UTF-8")]
+    #[error("the document is not valid UTF-8")]
     NoUtf8,
     /// Not well-formed.
     #[error("bad XML at byte {at}: {problem}")]
@@ -40,7 +40,7 @@ pub enum XmlError {
         problem: String,
     },
     /// Elements too deep inside each other.
-    #[error("more than {DEPTH_MAX} elements inside each other")]
+    #[error("elements are nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
     /// Too many elements.
     #[error("more than {ELEMENTS_MAX} elements")]
@@ -49,10 +49,10 @@ pub enum XmlError {
     #[error("more than {ATTRIBUTES_MAX} attributes on one element")]
     TooManyAttributes,
     /// A document type, which could define entities.
-    #[error("a document type is not accepted")]
+    #[error("DOCTYPE declarations are not allowed")]
     DocumentType,
     /// No element at all, or an element that does not end.
-    #[error("the document ends early")]
+    #[error("the document is truncated")]
     Short,
 }
 

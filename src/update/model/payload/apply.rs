@@ -23,7 +23,7 @@ pub enum Failure {
     #[error("bad data: {0}")]
     Data(&'static str),
     /// Its data does not unpack.
-    #[error("the data does not unpack")]
+    #[error("the data cannot be decompressed")]
     Zstd(#[source] io::Error),
     /// The old system could not be read.
     #[error("reading {} bytes at {} of the old system", range.end - range.start, range.start)]
@@ -96,23 +96,23 @@ impl Renderer {
         match operation.kind {
             Kind::Zero => target.fill(0),
             Kind::Replace if data.len() == target.len() => target.copy_from_slice(data),
-            Kind::Replace => return Err(Failure::Data("it has not the size of what is written")),
+            Kind::Replace => return Err(Failure::Data("its size differs from the target size")),
             Kind::ReplaceZstd => {
                 if unpack(&mut self.zstd, data, target)? != target.len() {
-                    return Err(Failure::Data("it unpacks to fewer bytes than are written"));
+                    return Err(Failure::Data("it decompresses to fewer bytes than the target size"));
                 }
             }
             Kind::SourceCopy => {
                 for range in &operation.source {
                     let bytes = (range.end - range.start) as usize;
                     let Some((part, later)) = target.split_at_mut_checked(bytes) else {
-                        return Err(Failure::Data("its sources are more than it writes"));
+                        return Err(Failure::Data("its source extents are larger than its target"));
                     };
                     read(source, operation, range.start, part)?;
                     target = later;
                 }
                 if !target.is_empty() {
-                    return Err(Failure::Data("its sources are less than it writes"));
+                    return Err(Failure::Data("its source extents are smaller than its target"));
                 }
             }
             Kind::SourceZstdDiff => {
@@ -141,7 +141,7 @@ fn unpack(
 ) -> Result<usize, Failure> {
     match ::zstd::zstd_safe::find_frame_compressed_size(data) {
         Ok(bytes) if bytes == data.len() => {}
-        Ok(_) | Err(_) => return Err(Failure::Data("it is not one whole zstd frame")),
+        Ok(_) | Err(_) => return Err(Failure::Data("it is not exactly one zstd frame")),
     }
     zstd.decompress_to_buffer(data, room).map_err(Failure::Zstd)
 }
@@ -151,7 +151,7 @@ fn read(source: &mut Source<'_>, operation: &Operation, offset: u64, into: &mut 
         return Ok(());
     }
     let end = offset.checked_add(into.len() as u64).filter(|end| *end <= operation.source_limit_bytes);
-    let Some(end) = end else { return Err(Failure::Data("it reads beyond the old system")) };
+    let Some(end) = end else { return Err(Failure::Data("it reads beyond the end of the old system")) };
     source(offset, into).map_err(|source| Failure::Source { range: offset..end, source })
 }
 
@@ -162,7 +162,7 @@ fn patch(
     target: &mut [u8],
     source: &mut Source<'_>,
 ) -> Result<(), Failure> {
-    let too_short = Failure::Data("the difference ends early");
+    let too_short = Failure::Data("the delta is truncated");
     let Some((count, rest)) = stream.split_first_chunk() else { return Err(too_short) };
     let pieces_bytes = (u32::from_le_bytes(*count) as usize).saturating_mul(PIECE_BYTES);
     let Some((pieces, bytes)) = rest.split_at_checked(pieces_bytes) else { return Err(too_short) };
@@ -175,7 +175,7 @@ fn patch(
         let parts = (add_left.split_at_checked(add), insert_left.split_at_checked(insert));
         let (Some((adds, add_later)), Some((inserts, insert_later))) = parts else { return Err(too_short) };
         let Some((now, later)) = rest.split_at_mut_checked(add.saturating_add(insert)) else {
-            return Err(Failure::Data("the difference makes more than is written"));
+            return Err(Failure::Data("the delta produces more data than the target size"));
         };
         let (old, new) = now.split_at_mut(add);
         read(source, operation, offset, old)?;
@@ -186,7 +186,7 @@ fn patch(
         (rest, add_left, insert_left) = (later, add_later, insert_later);
     }
     if !rest.is_empty() || !insert_left.is_empty() {
-        return Err(Failure::Data("the difference makes another number of bytes than is written"));
+        return Err(Failure::Data("the delta's output size differs from the target size"));
     }
     Ok(())
 }

@@ -110,7 +110,7 @@ impl Manifest {
             return Err(Fault::BadMagic);
         }
         if header[12..] != (body.len() as u64).to_be_bytes() {
-            return Err(bad("it has another size than the header says"));
+            return Err(bad("its size differs from the size in the header"));
         }
         let manifest = wire::DeltaArchiveManifest::decode(body).map_err(|error| bad(&error.to_string()))?;
         check(manifest, expected)
@@ -126,22 +126,27 @@ fn same(what: &'static str, got: u64, want: u64) -> Result<(), Fault> {
 }
 
 fn check(wire: wire::DeltaArchiveManifest, expected: &Expected) -> Result<Manifest, Fault> {
-    let verity = wire.verity.as_ref().ok_or_else(|| bad("it says nothing about the hash tree"))?;
-    let new = wire.new_partition_info.as_ref().ok_or_else(|| bad("it does not say what it makes"))?;
-    let root_hash = Sha256::from_bytes(&verity.root_hash).ok_or_else(|| bad("a root hash has 32 bytes"))?;
-    let salt = verity.salt.as_slice().try_into().map_err(|_| bad("a salt has 32 bytes"))?;
-    let data_sha256 = Sha256::from_bytes(&new.hash).ok_or_else(|| bad("no SHA-256 of the new data"))?;
+    let verity = wire.verity.as_ref().ok_or_else(|| bad("it does not describe the hash tree"))?;
+    let new = wire.new_partition_info.as_ref().ok_or_else(|| bad("it does not describe the new system"))?;
+    let root_hash =
+        Sha256::from_bytes(&verity.root_hash).ok_or_else(|| bad("a root hash must be 32 bytes"))?;
+    let salt = verity.salt.as_slice().try_into().map_err(|_| bad("a salt must be 32 bytes"))?;
+    let data_sha256 =
+        Sha256::from_bytes(&new.hash).ok_or_else(|| bad("the SHA-256 of the new data is missing"))?;
     if root_hash != expected.root_hash {
-        return Err(bad(&format!("it makes {root_hash} instead of {}", expected.root_hash)));
+        return Err(bad(&format!("it produces root hash {root_hash} instead of {}", expected.root_hash)));
     }
     same("the block size", wire.block_size.into(), BLOCK_BYTES as u64)?;
     if !(1..=verity::DATA_BLOCKS_MAX).contains(&verity.data_blocks) {
-        return Err(bad(&format!("a system of {} blocks", verity.data_blocks)));
+        return Err(bad(&format!("invalid system size: {} blocks", verity.data_blocks)));
     }
     let (parts, rest) = verity.part_hashes.as_chunks::<HASH_BYTES>();
     let wanted = verity::parts(verity.data_blocks) as usize;
     if !rest.is_empty() || !(parts.is_empty() || parts.len() == wanted) {
-        return Err(bad(&format!("{} bytes of hashes of {wanted} parts", verity.part_hashes.len())));
+        return Err(bad(&format!(
+            "invalid hash list: {} bytes for {wanted} parts",
+            verity.part_hashes.len()
+        )));
     }
     same("the size of the new data", new.size, verity.data_blocks * BLOCK_BYTES as u64)?;
     same("the size of the slot", verity::sealed_bytes(verity.data_blocks), expected.slot_bytes)?;
@@ -150,17 +155,18 @@ fn check(wire: wire::DeltaArchiveManifest, expected: &Expected) -> Result<Manife
         (None, None) => (None, 0),
         (Some(old), Some(bytes)) => {
             same("the size of the old data", old.size, bytes)?;
-            let hash = Sha256::from_bytes(&old.hash).ok_or_else(|| bad("no SHA-256 of the old data"))?;
+            let hash =
+                Sha256::from_bytes(&old.hash).ok_or_else(|| bad("the SHA-256 of the old data is missing"))?;
             (Some(hash), bytes)
         }
-        (Some(_), None) => return Err(bad("it is a difference and the release says it is whole")),
-        (None, Some(_)) => return Err(bad("it is whole and the release says it is a difference")),
+        (Some(_), None) => return Err(bad("it is a delta, but the release lists it as a full payload")),
+        (None, Some(_)) => return Err(bad("it is a full payload, but the release lists it as a delta")),
     };
     let (operations, data_bytes) =
         check_operations(&wire.partition_operations, source_bytes, verity.data_blocks)?;
-    same("the place of the signatures", wire.signatures_offset, data_bytes)?;
+    same("the offset of the signatures", wire.signatures_offset, data_bytes)?;
     if !(1..=SIGNATURES_BYTES_MAX).contains(&wire.signatures_size) {
-        return Err(bad(&format!("signatures of {} bytes", wire.signatures_size)));
+        return Err(bad(&format!("invalid signature size: {} bytes", wire.signatures_size)));
     }
     same(
         "the size of the payload",
@@ -186,7 +192,7 @@ fn check_operations(
     data_blocks: u64,
 ) -> Result<(Vec<Operation>, u64), Fault> {
     if wire.len() > OPERATIONS_MAX {
-        return Err(bad(&format!("{} operations, of at most {OPERATIONS_MAX}", wire.len())));
+        return Err(bad(&format!("{} operations exceed the limit of {OPERATIONS_MAX}", wire.len())));
     }
     let (mut data_at, mut block_at) = (0, 0);
     let mut operations = Vec::with_capacity(wire.len());
@@ -198,7 +204,7 @@ fn check_operations(
         block_at += (checked.target_bytes / BLOCK_BYTES) as u64;
         operations.push(checked);
     }
-    same("the number of blocks that are written", block_at, data_blocks)?;
+    same("the number of written blocks", block_at, data_blocks)?;
     Ok((operations, data_at))
 }
 
@@ -208,20 +214,20 @@ fn check_operation(
     data_at: u64,
     block_at: u64,
 ) -> Result<Operation, String> {
-    let kind = Kind::from_number(wire.kind).ok_or_else(|| format!("its kind {} is not known", wire.kind))?;
+    let kind = Kind::from_number(wire.kind).ok_or_else(|| format!("unknown operation type {}", wire.kind))?;
     let [target] = wire.dst_extents[..] else {
         return Err(format!("it writes {} extents instead of one", wire.dst_extents.len()));
     };
     if target.start_block != block_at {
-        return Err(format!("it writes from block {} on instead of {block_at}", target.start_block));
+        return Err(format!("it starts at block {} instead of {block_at}", target.start_block));
     }
     if !(1..=OPERATION_BLOCKS_MAX).contains(&target.num_blocks) {
-        return Err(format!("it writes {} blocks, of 1 to {OPERATION_BLOCKS_MAX}", target.num_blocks));
+        return Err(format!("it writes {} blocks, expected 1 to {OPERATION_BLOCKS_MAX}", target.num_blocks));
     }
     let target_bytes = target.num_blocks * BLOCK_BYTES as u64;
     let data_sha256 = check_data(kind, wire, data_at, target_bytes)?;
     if source_bytes == 0 && matches!(kind, Kind::SourceCopy | Kind::SourceZstdDiff) {
-        return Err("it needs an old system and the payload is whole".to_owned());
+        return Err("it reads the old system, but this is a full payload".to_owned());
     }
     Ok(Operation {
         kind,
@@ -243,16 +249,16 @@ fn check_data(
     let length = wire.data_length;
     if !kind.has_data() {
         let none = length == 0 && wire.data_sha256_hash.is_empty();
-        return if none { Ok(None) } else { Err("it has data and its kind needs none".to_owned()) };
+        return if none { Ok(None) } else { Err("it has data, but its type takes none".to_owned()) };
     }
     if wire.data_offset != data_at {
-        return Err(format!("its data is at {} instead of {data_at}", wire.data_offset));
+        return Err(format!("its data is at offset {} instead of {data_at}", wire.data_offset));
     }
     if !(1..=OPERATION_DATA_BYTES_MAX).contains(&length) {
-        return Err(format!("its data has {length} bytes, of 1 to {OPERATION_DATA_BYTES_MAX}"));
+        return Err(format!("its data has {length} bytes, expected 1 to {OPERATION_DATA_BYTES_MAX}"));
     }
     if kind == Kind::Replace && length != target_bytes {
-        return Err(format!("its data has {length} bytes and it writes {target_bytes}"));
+        return Err(format!("its data has {length} bytes, but it writes {target_bytes}"));
     }
     let hash = Sha256::from_bytes(&wire.data_sha256_hash).ok_or("its data has no SHA-256")?;
     Ok(Some(hash))
@@ -265,7 +271,11 @@ fn check_source(
     target_blocks: u64,
 ) -> Result<Vec<Range<u64>>, String> {
     if kind != Kind::SourceCopy {
-        return if extents.is_empty() { Ok(Vec::new()) } else { Err("it has source extents".to_owned()) };
+        return if extents.is_empty() {
+            Ok(Vec::new())
+        } else {
+            Err("it has unexpected source extents".to_owned())
+        };
     }
     let mut missing = target_blocks;
     let mut source = Vec::with_capacity(extents.len().min(OPERATION_BLOCKS_MAX as usize));
@@ -273,11 +283,14 @@ fn check_source(
         let end = extent.start_block.checked_add(extent.num_blocks);
         let within = end.is_some_and(|end| end <= source_bytes / BLOCK_BYTES as u64);
         if !within || !(1..=missing).contains(&extent.num_blocks) {
-            return Err(format!("it copies {} blocks from {} on", extent.num_blocks, extent.start_block));
+            return Err(format!(
+                "invalid source extent of {} blocks at block {}",
+                extent.num_blocks, extent.start_block
+            ));
         }
         missing -= extent.num_blocks;
         let start = extent.start_block * BLOCK_BYTES as u64;
         source.push(start..start + extent.num_blocks * BLOCK_BYTES as u64);
     }
-    if missing == 0 { Ok(source) } else { Err(format!("its sources are {missing} blocks too few")) }
+    if missing == 0 { Ok(source) } else { Err(format!("its source extents are {missing} blocks too short")) }
 }

@@ -94,7 +94,7 @@ pub fn header(manifest_bytes: u64) -> [u8; HEADER_BYTES] {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// The signed release is about something that cannot be.
-    #[error("the release gives {what} as {value}, of at most {most}")]
+    #[error("the release specifies {what} as {value}, which exceeds the limit of {most}")]
     Limit {
         /// Which number.
         what: &'static str,
@@ -114,10 +114,10 @@ pub enum Fault {
         want: u64,
     },
     /// The first bytes are not those of a payload.
-    #[error("no payload of version {VERSION}")]
+    #[error("not a version {VERSION} payload")]
     BadMagic,
     /// Header and manifest have another hash than is signed.
-    #[error("the manifest has the hash {got} instead of {want}")]
+    #[error("the manifest has hash {got}, expected {want}")]
     HeadHash {
         /// What came.
         got: Sha256,
@@ -136,7 +136,7 @@ pub enum Fault {
         wrong: String,
     },
     /// An operation's data has another hash than the manifest says.
-    #[error("the data of operation {index} has the hash {got} instead of {want}")]
+    #[error("the data of operation {index} has hash {got}, expected {want}")]
     OperationHash {
         /// Its number, from 0.
         index: usize,
@@ -146,7 +146,7 @@ pub enum Fault {
         want: Sha256,
     },
     /// The payload as a whole has another hash than is signed.
-    #[error("the payload has the hash {got} instead of {want}")]
+    #[error("the payload has hash {got}, expected {want}")]
     PayloadHash {
         /// What came.
         got: Sha256,
@@ -154,19 +154,19 @@ pub enum Fault {
         want: Sha256,
     },
     /// No signature at the end is by the payload key.
-    #[error("no signature of the payload is by this system's payload key")]
+    #[error("the payload is not signed with this system's payload key")]
     Signature,
     /// The payload key is no RSA key.
     #[error("bad payload key: {0}")]
     Key(#[from] rsa::BadKey),
     /// There are bytes behind the end.
-    #[error("more than the {want} bytes of the payload")]
+    #[error("the payload is longer than the expected {want} bytes")]
     TooLong {
         /// How many are signed.
         want: u64,
     },
     /// The bytes ended before the payload did.
-    #[error("the payload ends after {got} of {want} bytes")]
+    #[error("the payload is truncated after {got} of {want} bytes")]
     Truncated {
         /// How many came.
         got: u64,
@@ -174,10 +174,10 @@ pub enum Fault {
         want: u64,
     },
     /// What was kept of an earlier transfer does not belong to this payload.
-    #[error("what is kept of the earlier transfer does not fit this payload")]
+    #[error("the saved download progress does not match this payload")]
     Checkpoint,
     /// Bytes were pushed after an earlier push was refused.
-    #[error("the payload was refused before")]
+    #[error("the payload was already rejected")]
     Refused,
 }
 

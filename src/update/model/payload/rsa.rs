@@ -33,16 +33,16 @@ const DIGEST_INFO: &[u8] =
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
     /// It is not in PEM.
-    #[error("no PEM between lines of BEGIN and END PUBLIC KEY")]
+    #[error("no PEM data between BEGIN PUBLIC KEY and END PUBLIC KEY lines")]
     Pem,
     /// It is not an RSA key in the usual form.
-    #[error("no RSA key in the form of X.509 (SubjectPublicKeyInfo)")]
+    #[error("not an RSA key in X.509 SubjectPublicKeyInfo format")]
     Form,
     /// It is too short, too long, or even.
-    #[error("an RSA key of {0} bits; odd moduli of 2048 to 4096 bits are taken")]
+    #[error("unsupported RSA key of {0} bits; expected an odd modulus of 2048 to 4096 bits")]
     Modulus(usize),
     /// Its exponent is another one.
-    #[error("a public exponent other than 65537")]
+    #[error("the public exponent must be 65537")]
     Exponent,
 }
 

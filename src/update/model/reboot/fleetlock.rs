@@ -101,12 +101,12 @@ pub fn operation(method: &str, path: &str, protocol: Option<&str>) -> Result<Ope
         "/v1/pre-reboot" => Operation::PreReboot,
         "/v1/steady-state" => Operation::SteadyState,
         _ => {
-            let text = "no such path; there are /v1/pre-reboot and /v1/steady-state";
+            let text = "no such path; expected /v1/pre-reboot or /v1/steady-state";
             return Err(Refusal::new(404, "unknown_endpoint", text));
         }
     };
     if method != "POST" {
-        return Err(Refusal::new(405, "bad_method", "FleetLock requests are POST requests"));
+        return Err(Refusal::new(405, "bad_method", "FleetLock requests must use POST"));
     }
     if protocol != Some("true") {
         return Err(Refusal::new(400, "bad_request", "the header fleet-lock-protocol must be true"));
@@ -120,8 +120,8 @@ pub fn operation(method: &str, path: &str, protocol: Option<&str>) -> Result<Ope
 /// 400 with what is wrong.
 pub fn client(body: &[u8]) -> Result<Client, Refusal> {
     let bad = |text: String| Refusal::new(400, "bad_request", text);
-    let Body { client_params: Params { id, group } } = serde_json::from_slice(body)
-        .map_err(|error| bad(format!("the body is not what is expected: {error}")))?;
+    let Body { client_params: Params { id, group } } =
+        serde_json::from_slice(body).map_err(|error| bad(format!("invalid request body: {error}")))?;
     let is_group = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
     if group.is_empty() || group.len() > MAX_HOLDER_BYTES || !group.bytes().all(is_group) {
         let text = "client_params.group must be 1 to 256 letters, digits, dots and dashes";
@@ -161,11 +161,12 @@ pub fn judge(
     let known = record.and_then(|record| record.intent.as_ref());
     match known {
         Some(known) if known.by != BY => {
-            let text = format!("{id} is a machine whose lock {} looks after", known.by);
+            let text = format!("{id} is a machine whose lock is managed by {}", known.by);
             return Err(Refusal::new(409, kind, text));
         }
         None if is_held => {
-            let text = format!("the lock of {id} was taken by hand; locksmithctl unlock {id} gives it back");
+            let text =
+                format!("the lock of {id} was acquired manually; release it with locksmithctl unlock {id}");
             return Err(Refusal::new(409, kind, text));
         }
         Some(_) | None => {}
@@ -205,8 +206,8 @@ pub fn apply(operation: Operation, lock: &Semaphore, id: &str) -> Result<Option<
 
 fn full(lock: &Semaphore) -> Refusal {
     let text = match lock.holders() {
-        [] => "the maximum of holders is 0".to_owned(),
-        holders => format!("all {} slots are taken, by {}", lock.max, holders.join(", ")),
+        [] => "the maximum number of lock holders is 0".to_owned(),
+        holders => format!("all {} lock slots are held by {}", lock.max, holders.join(", ")),
     };
     Refusal::new(409, "failed_lock_semaphore_full", text)
 }
@@ -261,7 +262,7 @@ mod tests {
         let held = apply(PreReboot, &free, "a").unwrap().unwrap();
         assert_eq!(apply(PreReboot, &held, "a"), Ok(None));
         let full = apply(PreReboot, &held, "b").unwrap_err();
-        let want = r#"{"kind":"failed_lock_semaphore_full","value":"all 1 slots are taken, by a"}"#;
+        let want = r#"{"kind":"failed_lock_semaphore_full","value":"all 1 lock slots are held by a"}"#;
         assert_eq!((full.status, full.json().as_str()), (409, want));
         let back = apply(SteadyState, &held, "a").unwrap().unwrap();
         assert_eq!(back.render(), r#"{"semaphore":1,"max":1,"holders":[]}"#);
@@ -285,15 +286,15 @@ mod tests {
         let cases = [
             ("free",                        PreReboot,   free,  &None,    "take since 9"),
             ("once more",                   PreReboot,   held,  &ours,    "take since 1"),
-            ("another one has it",          PreReboot,   other, &None,    "all 1 slots are taken, by n2"),
+            ("another one has it",          PreReboot,   other, &None,    "all 1 lock slots are held by n2"),
             ("after it was given up",       PreReboot,   free,  &lost,    "take since 9"),
-            ("a person has locked it",      PreReboot,   held,  &None,    "the lock of n1 was taken by hand; locksmithctl unlock n1 gives it back"),
-            ("a machine of ours, idle",     PreReboot,   free,  &machine, "n1 is a machine whose lock locksmithd looks after"),
+            ("a person has locked it",      PreReboot,   held,  &None,    "the lock of n1 was acquired manually; release it with locksmithctl unlock n1"),
+            ("a machine of ours, idle",     PreReboot,   free,  &machine, "n1 is a machine whose lock is managed by locksmithd"),
             ("back",                        SteadyState, held,  &ours,    "give back"),
             ("back, late",                  SteadyState, held,  &lost,    "give back"),
             ("back, never away",            SteadyState, free,  &None,    "give back"),
-            ("a person's lock is no one's", SteadyState, held,  &None,    "the lock of n1 was taken by hand; locksmithctl unlock n1 gives it back"),
-            ("a live machine's lock, too",  SteadyState, held,  &machine, "n1 is a machine whose lock locksmithd looks after"),
+            ("a person's lock is no one's", SteadyState, held,  &None,    "the lock of n1 was acquired manually; release it with locksmithctl unlock n1"),
+            ("a live machine's lock, too",  SteadyState, held,  &machine, "n1 is a machine whose lock is managed by locksmithd"),
         ];
         for (name, operation, holder, record, want) in cases {
             let lock = Semaphore::default();

@@ -123,33 +123,33 @@ pub enum Step {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Why {
-    #[error("no update waits for a reboot")]
+    #[error("no update is waiting for a reboot")]
     NothingPending,
     #[error("the reboot window opens in {0} s")]
     Window(u64),
-    #[error("release {version} is not to be booted: {reason}")]
+    #[error("release {version} is blocked: {reason}")]
     Failed { version: String, reason: String },
     #[error("{0}")]
     Quorum(String),
     #[error("the lock is held by {0}")]
     Locked(String),
-    #[error("the maximum of holders is 0")]
+    #[error("the maximum number of lock holders is 0")]
     NoSlots,
-    #[error("the lock of this machine was taken by hand; locksmithctl unlock gives it back")]
+    #[error("this machine's lock was acquired manually; release it with locksmithctl unlock")]
     ByHand,
-    #[error("locksmithctl reboots this machine")]
+    #[error("locksmithctl is rebooting this machine")]
     OtherProgram,
-    #[error("units are leaving: {0}")]
+    #[error("draining units: {0}")]
     Draining(String),
-    #[error("cannot tell whether units have left: {0}")]
+    #[error("cannot determine whether the drain is complete: {0}")]
     NoFleet(String),
-    #[error("no healthy member can lead the store in place of this one")]
+    #[error("no healthy member can take over the store's leadership")]
     NoSuccessor,
-    #[error("this boot is not found good yet: {0}")]
+    #[error("the boot health check has not passed yet: {0}")]
     NotGood(String),
-    #[error("this machine is back and well")]
+    #[error("this machine has rebooted and is healthy")]
     Back,
-    #[error("this machine was given up")]
+    #[error("this machine was declared dead")]
     GivenUp,
     #[error("the lock was held for too long: {0}")]
     TooLong(String),

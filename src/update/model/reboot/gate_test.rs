@@ -128,7 +128,7 @@ fn why_failed() -> Why {
 
 #[test]
 fn all_conditions_lead_to_the_reboot_and_each_missing_one_away_from_it() {
-    let few = || Why::Quorum("the store would have 1 of 3 members, and needs 2".to_owned());
+    let few = || Why::Quorum("the store would have only 1 of 3 members, but its quorum is 2".to_owned());
     let commit = || Step::Commit(intent(Phase::Rebooting, "boot 1"));
     check("all there", ready, |_| {}, commit());
     check("no cluster init", ready, |w| w.drain = Drain::Absent, commit());
@@ -165,7 +165,7 @@ fn waiting_ends() {
     // Held for long, by a clock that may have jumped: the units have just been asked.
     let held = |seconds: u64| move |w: &mut World| (moving(w), w.now = 1000 + seconds).1;
     check("held, not draining", ready, held(3599), draining());
-    let why = || Why::TooLong("units are leaving: pinned.service".to_owned());
+    let why = || Why::TooLong("draining units: pinned.service".to_owned());
     check("lock for others", ready, held(3600), Step::LetGo(why()));
     let for_ever = |w: &mut World| (after(9999)(w), w.limits.drain_s = 0).1;
     check("no limit", ready, for_ever, draining());
@@ -192,9 +192,9 @@ fn who_comes_back_late_and_well_speaks_for_its_release() {
 
 #[test]
 fn what_is_not_known_lets_nothing_through() {
-    let no_fleet = || Why::NoFleet("fleetd: no answer".to_owned());
+    let no_fleet = || Why::NoFleet("fleetd: timed out".to_owned());
     let mute =
-        |w: &mut World| (w.drain, w.draining_s) = (Drain::Unknown("fleetd: no answer".to_owned()), 9999);
+        |w: &mut World| (w.drain, w.draining_s) = (Drain::Unknown("fleetd: timed out".to_owned()), 9999);
     check("fleetd is mute", ready, mute, Step::Rest(no_fleet()));
     let long = |w: &mut World| (mute(w), w.now = 4600).1;
     check("before the lock is taken", fresh, mute, Step::Rest(no_fleet()));
@@ -210,7 +210,7 @@ fn what_is_not_known_lets_nothing_through() {
     check("nor when it was claimed", ready, claimed_without, Step::Rest(unknown()));
     check("known when it was claimed", ready, lost, Step::Commit(intent(Phase::Rebooting, "boot 1")));
     let and_one_down = |w: &mut World| (lost(w), w.voters[1].is_healthy = false).1;
-    let few = "the store would have 1 of 3 members, and needs 2".to_owned();
+    let few = "the store would have only 1 of 3 members, but its quorum is 2".to_owned();
     check("and one down", ready, and_one_down, Step::Rest(Why::Quorum(few)));
     check("and it leads", ready, |w| (lost(w), w.leader = Some(1)).1, Step::HandOver(2));
 }
@@ -218,7 +218,7 @@ fn what_is_not_known_lets_nothing_through() {
 #[test]
 fn a_cordon_that_outlived_the_lock_is_lifted_rather_than_waited_with() {
     let cordoned = |w: &mut World| (w.is_cordoned_by_us, w.voters[1].is_healthy) = (true, false);
-    let few = "the store would have 1 of 3 members, and needs 2".to_owned();
+    let few = "the store would have only 1 of 3 members, but its quorum is 2".to_owned();
     check("no quorum", fresh, cordoned, Step::LetGo(Why::Quorum(few)));
     let by_hand = |w: &mut World| {
         w.is_cordoned_by_us = true;

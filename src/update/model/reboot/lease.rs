@@ -139,7 +139,7 @@ pub fn reap(
             let suspect = is_suspect.then(|| Suspect {
                 version: intent.version.clone(),
                 machine: holder.clone(),
-                reason: format!("machine {holder} rebooted into it and was not heard of any more"),
+                reason: format!("machine {holder} rebooted into it and did not come back"),
                 unix_s: now_unix_s,
             });
             let intent = Intent { phase: Phase::GivenUp, ..intent };

@@ -53,7 +53,7 @@ pub fn own(places: &[(u64, Place)]) -> Own {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Short {
     /// Too few others would be left.
-    #[error("the store would have {left} of {voters} members, and needs {needed}")]
+    #[error("the store would have only {left} of {voters} members, but its quorum is {needed}")]
     Few {
         /// Healthy members without this one.
         left: usize,
@@ -63,7 +63,7 @@ pub enum Short {
         needed: usize,
     },
     /// The other one of two is not well.
-    #[error("the store has two members, and the other one is not healthy")]
+    #[error("the store has only two members, and the other one is unhealthy")]
     OtherOfTwo,
 }
 

@@ -46,16 +46,16 @@ pub enum Refused {
     #[error("holder does not exist")]
     NotExists,
     /// An id that is none.
-    #[error("bad holder {0:?}: give 1 to {MAX_HOLDER_BYTES} printable characters without spaces")]
+    #[error("bad holder {0:?}: expected 1 to {MAX_HOLDER_BYTES} printable characters without spaces")]
     BadHolder(String),
     /// A number of slots that makes no sense.
-    #[error("bad maximum {0}: give a number from 0 to {MAX_HOLDERS}")]
+    #[error("bad maximum {0}: expected a number from 0 to {MAX_HOLDERS}")]
     BadMax(i64),
 }
 
 /// A value that is no semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the reboot lock in the store cannot be read: {0}")]
+#[error("cannot parse the reboot lock in the store: {0}")]
 pub struct BadSemaphore(String);
 
 impl Default for Semaphore {
@@ -184,8 +184,8 @@ mod tests {
             ("more",           NEW,  |s| s.set_max(2),   r#"{"semaphore":2,"max":2,"holders":null}"#),
             ("below holders",  BC,   |s| s.set_max(1),   r#"{"semaphore":-1,"max":1,"holders":["b","c"]}"#),
             ("none at all",    NEW,  |s| s.set_max(0),   r#"{"semaphore":0,"max":0,"holders":null}"#),
-            ("negative",       NEW,  |s| s.set_max(-1),  "bad maximum -1: give a number from 0 to 1024"),
-            ("empty holder",   NEW,  |s| s.lock(""),     "bad holder \"\": give 1 to 256 printable characters without spaces"),
+            ("negative",       NEW,  |s| s.set_max(-1),  "bad maximum -1: expected a number from 0 to 1024"),
+            ("empty holder",   NEW,  |s| s.lock(""),     "bad holder \"\": expected 1 to 256 printable characters without spaces"),
         ];
         for (name, before, change, want) in cases {
             let got = change(&Semaphore::parse(before).unwrap());

@@ -34,13 +34,13 @@ pub enum State {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadWindow {
     /// Only one of the two settings.
-    #[error("a reboot window needs both its start and its length")]
+    #[error("a reboot window requires both a start and a length")]
     Half,
     /// No time of a day.
-    #[error("bad start of the reboot window {0:?}: give HH:MM or DAY HH:MM, such as \"Thu 23:00\"")]
+    #[error("bad start of the reboot window {0:?}: expected HH:MM or DAY HH:MM, such as \"Thu 23:00\"")]
     Start(String),
     /// No duration, or one of nothing.
-    #[error("bad length of the reboot window {0:?}: give a duration such as 1h30m")]
+    #[error("bad length of the reboot window {0:?}: expected a duration such as 1h30m")]
     Length(String),
 }
 
@@ -160,8 +160,8 @@ mod tests {
     fn what_is_no_window_is_refused_with_what_is() {
         assert_eq!(Window::parse("", " ").unwrap(), None);
         for (start, length, want) in [
-            ("14:00", "", "needs both"),
-            ("", "1h", "needs both"),
+            ("14:00", "", "requires both"),
+            ("", "1h", "requires both"),
             ("24:00", "1h", "HH:MM"),
             ("14:60", "1h", "HH:MM"),
             ("1400", "1h", "HH:MM"),

@@ -109,7 +109,7 @@ pub struct Rate {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadPolicy {
     /// No such setting.
-    #[error("unknown setting {setting:?} of a group; there are {}", Group::SETTINGS.join(", "))]
+    #[error("unknown group setting {setting:?}; valid settings: {}", Group::SETTINGS.join(", "))]
     Unknown {
         /// What was given.
         setting: String,
@@ -161,7 +161,7 @@ impl Group {
     /// [`BadPolicy`]; nothing is changed then.
     pub fn set(&mut self, setting: &str, value: &str) -> Result<(), BadPolicy> {
         let bad = |right| BadPolicy::Value { setting: setting.to_owned(), value: value.to_owned(), right };
-        let switch = || value.parse::<bool>().map_err(|_| bad("give true or false"));
+        let switch = || value.parse::<bool>().map_err(|_| bad("expected true or false"));
         match setting {
             "channel" => {
                 self.channel = name(value).ok_or_else(|| bad(NAME_RIGHT))?;
@@ -170,17 +170,18 @@ impl Group {
                 let words = value.split(',').map(str::trim).filter(|word| !word.is_empty());
                 let aliases: Option<Vec<String>> = words.map(name).collect();
                 let aliases = aliases.filter(|aliases| aliases.len() <= ALIASES_MAX);
-                self.aliases = aliases.ok_or_else(|| bad("give up to 16 names parted by commas"))?;
+                self.aliases = aliases.ok_or_else(|| bad("expected up to 16 comma-separated names"))?;
             }
             "paused" => self.paused = switch()?,
             "safe-mode" => self.safe_mode = switch()?,
             "percentage" => {
                 let number = value.parse().ok().filter(|number| *number <= 100);
-                self.percentage = number.ok_or_else(|| bad("give a whole number from 0 to 100"))?;
+                self.percentage = number.ok_or_else(|| bad("expected a whole number from 0 to 100"))?;
             }
             "max-concurrent" => {
                 let number = if value.is_empty() { Some(0) } else { value.parse().ok() };
-                self.max_concurrent = number.ok_or_else(|| bad("give a whole number, 0 for no limit"))?;
+                self.max_concurrent =
+                    number.ok_or_else(|| bad("expected a whole number, or 0 for no limit"))?;
             }
             "rate" => self.rate = optional(value).map_err(|()| bad(RATE_RIGHT))?,
             "office-hours" => self.office_hours = optional(value).map_err(|()| bad(HOURS_RIGHT))?,
@@ -190,7 +191,7 @@ impl Group {
                     seconds.filter(|seconds| POLL_INTERVAL_S.contains(seconds))
                 };
                 let parsed = if value.is_empty() { Some(None) } else { seconds(value).map(Some) };
-                self.poll_interval_s = parsed.ok_or_else(|| bad("give a duration from 10s to 24h"))?;
+                self.poll_interval_s = parsed.ok_or_else(|| bad("expected a duration from 10s to 24h"))?;
             }
             _ => return Err(BadPolicy::Unknown { setting: setting.to_owned() }),
         }
@@ -198,9 +199,9 @@ impl Group {
     }
 }
 
-const NAME_RIGHT: &str = "give a name of up to 64 letters, digits, dots, dashes and underscores";
-const RATE_RIGHT: &str = "give updates and a period, such as 5/1h: up to 1000 in up to 720h";
-const HOURS_RIGHT: &str = "give days, hours and a UTC offset, such as \"Mon-Fri 09:00-17:00 +01:00\"";
+const NAME_RIGHT: &str = "expected a name of up to 64 letters, digits, dots, dashes and underscores";
+const RATE_RIGHT: &str = "expected COUNT/PERIOD, such as 5/1h, with at most 1000 updates and 720h";
+const HOURS_RIGHT: &str = "expected days, hours and a UTC offset, such as \"Mon-Fri 09:00-17:00 +01:00\"";
 
 fn optional<T: FromStr>(value: &str) -> Result<Option<T>, ()> {
     if value.is_empty() { Ok(None) } else { value.parse().map(Some).map_err(drop) }

@@ -50,7 +50,7 @@ fn an_outsider_follows_the_rollout_and_learns_no_machine_id() {
     let mut world = records("");
     assert_eq!(offer(&world), "offered");
     assert_eq!(ask(&mut world, "m1"), "offered");
-    assert_eq!(offer(&world), "a machine of the cluster goes first");
+    assert_eq!(offer(&world), "waiting for a machine of the cluster to update first");
     go(&mut world, "m1", &telling("2.0", "3/2"), NOON);
     assert_eq!(offer(&world), "offered");
     go(&mut world, "m1", &telling("1.0", "3/0 44 2.0"), NOON);

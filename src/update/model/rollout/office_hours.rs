@@ -28,7 +28,7 @@ pub struct OfficeHours {
 
 /// A text that is no [`OfficeHours`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("give days, hours and a UTC offset, such as \"Mon-Fri 09:00-17:00 +01:00\"")]
+#[error("expected days, hours and a UTC offset, such as \"Mon-Fri 09:00-17:00 +01:00\"")]
 pub struct BadOfficeHours;
 
 impl OfficeHours {

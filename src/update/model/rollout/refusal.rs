@@ -7,7 +7,7 @@ pub enum Refusal {
     #[error("channel {0} has no release")]
     NoRelease(String),
     /// There is no payload.
-    #[error("the payload of {0} is on no server")]
+    #[error("the payload of {0} is not available on any server")]
     Missing(String),
     /// Its time is over.
     #[error("version {0} has expired")]
@@ -19,7 +19,7 @@ pub enum Refusal {
     #[error("up to date")]
     UpToDate,
     /// It wants versions of another kind.
-    #[error("the channel has no version {0}*")]
+    #[error("the channel's version does not match {0}*")]
     OtherPrefix(String),
     /// The version failed.
     #[error("version {version} failed on {machine}: {reason}")]
@@ -43,25 +43,25 @@ pub enum Refusal {
     #[error("the group is paused")]
     Paused,
     /// The machine's version is too old for the target.
-    #[error("version {0} or newer is needed first")]
+    #[error("version {0} or newer must be installed first")]
     BelowMinimum(String),
     /// Outside of the office hours.
-    #[error("outside of {0}")]
+    #[error("outside the office hours {0}")]
     OfficeHours(String),
     /// The machine is not among the share that is updated.
-    #[error("not among the first {0} %")]
+    #[error("not in the {0} % of machines selected for the rollout")]
     Percentage(u32),
     /// Another machine has to run it first.
-    #[error("{0} goes first; omahactl instance forget {0} if it is gone for good")]
+    #[error("waiting for {0} to update first; if it no longer exists, run omahactl instance remove {0}")]
     FirstMachine(String),
     /// The same, without naming the machine.
-    #[error("a machine of the cluster goes first")]
+    #[error("waiting for a machine of the cluster to update first")]
     Unproven,
     /// Enough machines are updating.
-    #[error("{0} machines are updating")]
+    #[error("{0} machines are already updating")]
     Concurrent(usize),
     /// Enough updates have begun.
-    #[error("{0} updates have begun")]
+    #[error("the rate limit of {0} updates is reached")]
     Rate(String),
 }
 

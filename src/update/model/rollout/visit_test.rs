@@ -11,8 +11,8 @@ fn policies_say_no() {
     let rows = [
         ("",                                           "offered"),
         ("paused=true",                                "the group is paused"),
-        ("percentage=0",                               "not among the first 0 %"),
-        ("office-hours=Mon 13:00-17:00",               "outside of Mon 13:00-17:00"),
+        ("percentage=0",                               "not in the 0 % of machines selected for the rollout"),
+        ("office-hours=Mon 13:00-17:00",               "outside the office hours Mon 13:00-17:00"),
         ("office-hours=Mon 13:00-17:00 +01:00",        "offered"),
         ("rate=1/1h",                                  "offered"),
     ];
@@ -31,13 +31,13 @@ fn versions_say_no() {
         ("3.0",      "",    "",    "up to date"),
         ("2.0-rc.1", "",    "",    "offered"),
         ("",         "",    "",    "version \"\" cannot be compared"),
-        ("1.0",      "1.",  "",    "the channel has no version 1.*"),
+        ("1.0",      "1.",  "",    "the channel's version does not match 1.*"),
         ("1.0",      "2.",  "",    "offered"),
         ("3.0",      "2.",  "",    "up to date"),
         ("3.0",      "2.0", "",    "offered"),
         ("2.0",      "2.0", "",    "up to date"),
-        ("3.0",      "1.0", "",    "the channel has no version 1.0*"),
-        ("1.0",      "",    "1.1", "version 1.1 or newer is needed first"),
+        ("3.0",      "1.0", "",    "the channel's version does not match 1.0*"),
+        ("1.0",      "",    "1.1", "version 1.1 or newer must be installed first"),
         ("1.1",      "",    "1.1", "offered"),
     ];
     for (version, prefix, minimum, want) in rows {
@@ -46,7 +46,7 @@ fn versions_say_no() {
         assert_eq!(got, want, "{version} {prefix} {minimum}");
     }
     world.target = Some(Target { version: "2.0".into(), is_missing: true, ..Target::default() });
-    assert_eq!(ask(&mut world, "m1"), "the payload of 2.0 is on no server");
+    assert_eq!(ask(&mut world, "m1"), "the payload of 2.0 is not available on any server");
     world.target = Some(Target { version: "2.0".into(), is_expired: true, ..Target::default() });
     assert_eq!(ask(&mut world, "m1"), "version 2.0 has expired");
     world.target = None;
@@ -72,7 +72,7 @@ fn who_asks_to_go_back_changes_nothing_for_the_others() {
     assert_eq!(ask_back(&mut world, "m3", "1.0"), goes_first("m2"));
     assert_eq!((world.rollout.version.as_str(), world.rollout.proven), ("2.0", true));
     assert_eq!(ask(&mut world, "m4"), "offered");
-    assert_eq!(ask(&mut world, "m5"), "2 machines are updating");
+    assert_eq!(ask(&mut world, "m5"), "2 machines are already updating");
     // It thought better of it, and makes room.
     assert_eq!(go(&mut world, "m2", &asking("3.0"), NOON).offer, Some(Err(Refusal::UpToDate)));
     assert_eq!(ask(&mut world, "m5"), "offered");
@@ -83,7 +83,7 @@ fn who_asks_to_go_back_is_bound_by_policy_and_failures() {
     #[rustfmt::skip]
     let rows = [
         ("paused=true",                  "the group is paused"),
-        ("office-hours=Mon 13:00-17:00", "outside of Mon 13:00-17:00"),
+        ("office-hours=Mon 13:00-17:00", "outside the office hours Mon 13:00-17:00"),
         ("",                             "offered"),
     ];
     for (settings, want) in rows {
@@ -111,7 +111,7 @@ fn one_machine_goes_first_until_it_runs_the_version() {
     go(&mut world, "m1", &telling("2.0", "3/2"), NOON);
     assert_eq!(ask(&mut world, "m2"), "offered");
     assert_eq!(ask(&mut world, "m3"), "offered");
-    assert_eq!(ask(&mut world, "m4"), "2 machines are updating");
+    assert_eq!(ask(&mut world, "m4"), "2 machines are already updating");
     // The next version begins anew.
     world.target = Some(Target { version: "3.0".into(), ..Target::default() });
     assert_eq!(ask(&mut world, "m2"), "offered");
@@ -309,7 +309,7 @@ fn a_clock_that_was_ahead_holds_nothing_up_for_longer_than_a_period() {
     let mut world = records("safe-mode=false;rate=1/1h");
     assert_eq!(go(&mut world, "m1", &asking("1.0"), NOON + YEAR_S).offer, Some(Ok(())));
     go(&mut world, "m1", &asking("2.0"), NOON + YEAR_S);
-    assert_eq!(ask(&mut world, "m2"), "1/1h updates have begun");
+    assert_eq!(ask(&mut world, "m2"), "the rate limit of 1/1h updates is reached");
     assert_eq!(go(&mut world, "m2", &asking("1.0"), NOON + 3600).offer, Some(Ok(())));
     // Nor does a lost word.
     go(&mut world, "m1", &asking("2.0"), NOON);

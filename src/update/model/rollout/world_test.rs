@@ -96,5 +96,7 @@ pub fn tell(outcome: Outcome) -> String {
 }
 
 pub fn goes_first(machine: &str) -> String {
-    format!("{machine} goes first; omahactl instance forget {machine} if it is gone for good")
+    format!(
+        "waiting for {machine} to update first; if it no longer exists, run omahactl instance remove {machine}"
+    )
 }

@@ -17,7 +17,7 @@
 //! left out that the failure does not need:
 //!
 //! ```text
-//! PROA_SEED=4711 cargo test -p proa-etcd-member --lib simulation::runs::one_seed -- --nocapture
+//! PROA_SEED=4711 cargo test --workspace --lib simulation::runs::one_seed -- --nocapture
 //! ```
 #![allow(clippy::expect_used, reason = "a test that cannot go on says so")]
 

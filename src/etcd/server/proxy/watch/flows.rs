@@ -202,7 +202,7 @@ impl Flows {
                     return self.compacted(&topic, number, header, revision);
                 }
                 Some(WatchItem::Refused(error)) => return self.refused(&topic, number, &error.to_string()),
-                None => return self.refused(&topic, number, "the proxy has lost the watch"),
+                None => return self.refused(&topic, number, "the proxy lost its upstream watch"),
             }
         }
     }

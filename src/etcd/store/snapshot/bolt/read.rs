@@ -12,10 +12,10 @@ use super::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
     /// It does not begin like a bbolt file.
-    #[error("the file is no bbolt database: {0}")]
+    #[error("the file is not a bbolt database: {0}")]
     NotBolt(&'static str),
     /// A page is not as it must be.
-    #[error("page {page} of the file is damaged: {what}")]
+    #[error("page {page} of the file is corrupt: {what}")]
     Page {
         /// Its number.
         page: u64,
@@ -23,7 +23,7 @@ pub enum BadFile {
         what: &'static str,
     },
     /// An entry is not as etcd writes it.
-    #[error("the entry {key} of the bucket {bucket} cannot be read: {what}")]
+    #[error("cannot read entry {key} in bucket {bucket}: {what}")]
     Entry {
         /// The bucket.
         bucket: String,
@@ -62,7 +62,7 @@ impl Bytes for [u8] {
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
         let from = usize::try_from(offset).ok();
         let found = from.and_then(|from| self.get(from..from.checked_add(out.len())?));
-        out.copy_from_slice(found.ok_or("it ends too early")?);
+        out.copy_from_slice(found.ok_or("it is truncated")?);
         Ok(())
     }
 }
@@ -141,17 +141,17 @@ fn read_meta(bytes: &dyn Bytes, offset: u64) -> Result<Meta, BadFile> {
     bytes.read(offset, &mut page).map_err(BadFile::Io)?;
     let meta = &page[HEADER_BYTES..];
     if u16_at(&page, 8) & META == 0 || u32_at(meta, 0) != MAGIC {
-        return Err(BadFile::NotBolt("it does not begin like one"));
+        return Err(BadFile::NotBolt("the magic number is wrong"));
     }
     if u32_at(meta, 4) != VERSION {
-        return Err(BadFile::NotBolt("it has another version than 2"));
+        return Err(BadFile::NotBolt("its format version is not 2"));
     }
     if checksum(&meta[..META_BYTES]) != u64_at(meta, META_BYTES) {
-        return Err(BadFile::NotBolt("the checksum of its meta page is wrong"));
+        return Err(BadFile::NotBolt("checksum mismatch in its meta page"));
     }
     let page_bytes = u64::from(u32_at(meta, 8));
     if !page_bytes.is_power_of_two() || !(512..=65536).contains(&page_bytes) {
-        return Err(BadFile::NotBolt("its pages have no possible size"));
+        return Err(BadFile::NotBolt("its page size is invalid"));
     }
     Ok(Meta { page_bytes, root: u64_at(meta, 16), pages: u64_at(meta, 40), transaction: u64_at(meta, 48) })
 }
@@ -174,7 +174,7 @@ impl<'a> Bolt<'a> {
         };
         let end = meta.pages.checked_mul(meta.page_bytes);
         if end.is_none_or(|end| end > bytes.len()) {
-            return Err(BadFile::Page { page: meta.pages, what: "the file ends before it" });
+            return Err(BadFile::Page { page: meta.pages, what: "it is beyond the end of the file" });
         }
         let Meta { page_bytes, root, pages, .. } = meta;
         Ok(Self { bytes, page_bytes, pages, root, left: Cell::new(0) })
@@ -221,7 +221,10 @@ impl<'a> Bolt<'a> {
         let mut last = None;
         self.walk(self.root, 0, &mut last, &mut |entry| {
             if !entry.is_bucket {
-                return Err(BadFile::Page { page: self.root, what: "the root holds what is no bucket" });
+                return Err(BadFile::Page {
+                    page: self.root,
+                    what: "the root contains an entry that is not a bucket",
+                });
             }
             found.push((entry.key.to_vec(), entry.value.to_vec()));
             Ok(())
@@ -232,7 +235,7 @@ impl<'a> Bolt<'a> {
     /// Visits the entries of the bucket of this value.
     fn entries(&self, header: &[u8], visit: &mut Take<'_>) -> Result<(), BadFile> {
         let mut visit = |entry: &Entry<'_>| match entry.is_bucket {
-            true => Err(BadFile::Page { page: self.root, what: "a bucket holds a bucket" }),
+            true => Err(BadFile::Page { page: self.root, what: "nested buckets are not supported" }),
             false => visit(entry.key, entry.value),
         };
         let mut last = None;
@@ -264,7 +267,7 @@ impl<'a> Bolt<'a> {
                 children.into_iter().try_for_each(|child| self.walk(child, depth + 1, last, visit))
             }
             BRANCH => Err(BadFile::Page { page: id, what: "the tree is too deep" }),
-            _ => Err(BadFile::Page { page: id, what: "it is neither leaf nor branch" }),
+            _ => Err(BadFile::Page { page: id, what: "it is neither a leaf nor a branch" }),
         }
     }
 
@@ -272,16 +275,16 @@ impl<'a> Bolt<'a> {
         let bad = |what| BadFile::Page { page: id, what };
         match self.left.get().checked_sub(1) {
             Some(left) => self.left.set(left),
-            None => return Err(bad("it is reached more than once")),
+            None => return Err(bad("it is referenced more than once")),
         }
         if id < 2 || id >= self.pages {
-            return Err(bad("it lies outside of the file"));
+            return Err(bad("it is outside the file"));
         }
         let offset = id * self.page_bytes;
         let mut header = [0; HEADER_BYTES];
         self.bytes.read(offset, &mut header).map_err(BadFile::Io)?;
         if u64_at(&header, 0) != id {
-            return Err(bad("it has another number"));
+            return Err(bad("its page number does not match"));
         }
         let pages = u64::from(u32_at(&header, 12)) + 1;
         let size = pages * self.page_bytes;
@@ -291,7 +294,7 @@ impl<'a> Bolt<'a> {
         let mut page = vec![0; size as usize];
         self.bytes.read(offset, &mut page).map_err(BadFile::Io)?;
         if usize::from(u16_at(&page, 10)) * ELEMENT_BYTES + HEADER_BYTES > page.len() {
-            return Err(bad("it has more entries than room"));
+            return Err(bad("its entry count exceeds its size"));
         }
         Ok(page)
     }
@@ -303,10 +306,10 @@ fn leaf(id: u64, page: &[u8], last: &mut Option<Vec<u8>>, visit: &mut Visit<'_>)
         let at = HEADER_BYTES + number * ELEMENT_BYTES;
         let entry = match entry(page, at) {
             Some(entry) => entry,
-            None => return ControlFlow::Break(bad("an entry lies outside of it")),
+            None => return ControlFlow::Break(bad("an entry extends beyond the page")),
         };
         if last.as_deref().is_some_and(|last| last >= entry.key) {
-            return ControlFlow::Break(bad("its keys are not in order"));
+            return ControlFlow::Break(bad("its keys are out of order"));
         }
         let key = last.get_or_insert_default();
         key.clear();

@@ -13,7 +13,7 @@ use super::{
 
 /// Whoever takes the bytes takes no more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("nobody takes the file any more")]
+#[error("the receiver closed the stream")]
 pub struct Stopped;
 
 /// What the meta pages say of a file.

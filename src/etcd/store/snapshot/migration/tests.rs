@@ -210,7 +210,7 @@ fn a_torn_end_is_dropped_and_other_damage_is_reported() {
     let large = pb::PutRequest { value: vec![7; 2000].into(), ..put("b") };
     let whole = first.clone().then(Operation::Put(large)).put("c").bytes;
     let (start, damaged) =
-        (first.bytes.len(), format!("the record at byte {} is damaged", first.bytes.len()));
+        (first.bytes.len(), format!("the record at byte {} is corrupt", first.bytes.len()));
     let with = |range: std::ops::Range<usize>, byte: u8| {
         let mut bytes = whole.clone();
         bytes[range].fill(byte);

@@ -184,7 +184,7 @@ impl Wal {
 }
 
 fn damaged(offset: u64) -> MigrationError {
-    MigrationError::Damaged(format!("the record at byte {offset} is damaged"))
+    MigrationError::Damaged(format!("the record at byte {offset} is corrupt"))
 }
 
 /// Reads up to `count` bytes. The count comes from the file, so nothing is allocated in advance.

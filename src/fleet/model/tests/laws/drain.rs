@@ -48,7 +48,7 @@ fn who_finds_only_cordoned_machines_is_told_so() {
     store.cordon(1, false);
     store.add_unit("a", "MachineMetadata=region=eu", Launched);
     let plan = run(&mut store, leader, &memory, 0);
-    let want = format!("every machine that would do is cordoned, such as {} (update)", machine(1));
+    let want = format!("every eligible machine is cordoned, such as {} (update)", machine(1));
     assert_eq!(plan.stuck[&name("a")].to_string(), want);
 }
 
@@ -87,7 +87,7 @@ fn what_runs_is_not_ended_for_what_does_not() {
     let later = run(&mut store, leader, &seen.memory, 86_400_000);
     assert_eq!(store.places(), "a@1 a@2");
     let shown = cordon(&store.cluster, machine(1)).unwrap();
-    let why = format!("it fails on {}, where it is to go", machine(2));
+    let why = format!("it fails on its destination machine {}", machine(2));
     assert_eq!(shown.remaining[0].reason, why);
     // It may come up again here; where it has failed, it will not.
     store.report("a", 1, "activating");

@@ -93,10 +93,10 @@ fn who_has_no_place_is_told_why() {
     let stuck = decide(&store, &Memory::default(), 0).stuck;
     let text = |unit| stuck[&name(unit)].to_string();
     assert_eq!(text("mars"), "no machine has metadata region=mars");
-    assert_eq!(text("peer"), "no machine that would do has unit nobody.service, which MachineOf asks for");
+    assert_eq!(text("peer"), "no eligible machine has unit nobody.service, which MachineOf requires");
     let want = format!("machine {} is not in the cluster", machine(9));
     assert_eq!(text("alone"), want);
-    assert_eq!(text("foe"), "every machine that would do has a unit it conflicts with, such as a.service");
+    assert_eq!(text("foe"), "every eligible machine has a conflicting unit, such as a.service");
     assert_eq!(proa_fleet_model::engine::explain(&store.cluster), stuck);
 }
 

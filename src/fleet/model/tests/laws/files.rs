@@ -40,14 +40,14 @@ fn files_are_read_as_systemd_reads_them() {
 fn bad_files_are_refused_with_place_and_remedy() {
     #[rustfmt::skip]
     let cases = [
-        ("[Unit\nDescription=Foo",       "line 1: \"[Unit\" is never closed; a section is a word in brackets on its own line, such as [Service]"),
-        ("\n[Unit] pants\nDescription=", "line 2: \" pants\" stands after the section; a section is a word in brackets on its own line, such as [Service]"),
-        ("[Unit]\nDescription\n",        "line 2: \"Description\" is no option; options are written Name=value"),
-        ("[Unit]\n=5\n",                 "line 2: \"\" is no name of an option; options are written Name=value"),
-        ("ExecStart=/x\n[Service]\n",    "line 1: \"ExecStart=/x\" stands outside of a section; start with a section such as [Service]"),
+        ("[Unit\nDescription=Foo",       "line 1: \"[Unit\" has no closing bracket; a section header is a name in brackets on its own line, such as [Service]"),
+        ("\n[Unit] pants\nDescription=", "line 2: \" unexpected pants\" after the section header; a section header is a name in brackets on its own line, such as [Service]"),
+        ("[Unit]\nDescription\n",        "line 2: \"Description\" is not an option; options have the form Name=value"),
+        ("[Unit]\n=5\n",                 "line 2: \"\" is not a valid option name; options have the form Name=value"),
+        ("ExecStart=/x\n[Service]\n",    "line 1: \"ExecStart=/x\" is outside any section; start with a section such as [Service]"),
         ("# nothing\n",                  "unit file: no options; a unit needs at least one section with one option"),
         ("",                             "unit file: no options; a unit needs at least one section with one option"),
-        ("[S]\nx=\0\n",                  "line 2: the value of x holds a line break or a zero byte; write the value on one line"),
+        ("[S]\nx=\0\n",                  "line 2: the value of x contains a line break or a NUL byte; write the value on one line"),
     ];
     for (text, want) in cases {
         assert_eq!(UnitFile::parse(text).unwrap_err().to_string(), want, "{text:?}");
@@ -129,7 +129,7 @@ fn x_fleet_is_read_and_refused_as_fleet_does() {
         (&format!("MachineID={id}"),                     None),
         (&format!("X-ConditionMachineID={id}"),          None),
         ("MachineID=01234567...",                        None),
-        ("MachineID=0123",                               Some("MachineID \"0123\" is no machine id; right would be the digits that list-machines shows")),
+        ("MachineID=0123",                               Some("MachineID \"0123\" is not a machine ID; use an ID from fleetctl list-machines")),
         (&format!("MachineID={id}\nConflicts="),         None),
         ("MachineID=\nMachineMetadata=",                 None),
         ("MachineMetadata=ip=",                          None),
@@ -137,7 +137,7 @@ fn x_fleet_is_read_and_refused_as_fleet_does() {
         ("MachineMetadata=\"a=1\"   \"b=2\"",            None),
         ("MachineMetadata=a=1 b=2",                      Some("MachineMetadata \"a=1 b=2\" is not of the form key=value")),
         ("MachineOf=db",                                 Some("MachineOf \"db\": unit name must contain \".\"")),
-        ("Conflicts=[",                                  Some("Conflicts: bad character class in pattern \"[\"; right would be [a-z] or [^0-9]")),
+        ("Conflicts=[",                                  Some("Conflicts: bad character class in pattern \"[\"; expected a form such as [a-z] or [^0-9]")),
         (&format!("MachineID={id}\nMachineOf=a.service"), Some("MachineID cannot be used with Peers")),
         (&format!("MachineID={id}\nConflicts=a.service"), Some("MachineID cannot be used with Conflicts")),
         (&format!("MachineID={id}\nGlobal=yes"),         Some("MachineID cannot be used with Global")),

@@ -32,8 +32,8 @@ fn check(steps: &[(u64, Symptoms, &str)]) {
 fn a_short_outage_is_no_fault() {
     let querying = Symptoms { querying_since: Some(Millis(0)), ..Symptoms::default() };
     let probing = Symptoms { probing: Some(("/var".to_owned(), Millis(0))), ..Symptoms::default() };
-    check(&[(2, failing(), ""), (3, failing(), "systemd does not answer")]);
-    check(&[(9, querying.clone(), ""), (10, querying, "systemd does not answer")]);
+    check(&[(2, failing(), ""), (3, failing(), "systemd is not responding")]);
+    check(&[(9, querying.clone(), ""), (10, querying, "systemd is not responding")]);
     check(&[(9, probing.clone(), ""), (10, probing, "/var does not complete writes")]);
 }
 
@@ -113,7 +113,7 @@ fn a_degraded_machine_keeps_what_runs_and_takes_units_again_after_recovery() {
     let plan = run(&mut store, leader, &memory, 0);
     assert_eq!(store.places(), "a@1 b@2 c@3 d@2 e@3 g@1 g@2 g@3 h@2 h@3");
     let want =
-        format!("every machine that would do is degraded or cordoned, such as {} (/var is full)", machine(1));
+        format!("every eligible machine is degraded or cordoned, such as {} (/var is full)", machine(1));
     assert_eq!(plan.stuck[&name("p")].to_string(), want);
 
     degrade(&mut store, 1, None);

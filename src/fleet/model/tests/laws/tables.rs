@@ -171,7 +171,7 @@ fn puts_are_judged() {
         ("new.service",   body("", None, "launched"),                None, "409 unit does not exist and options field empty"),
         ("new.service",   body("", Some("Typo=1"), ""),              None, "created"),
         ("new.service",   body("", Some("MachineMetadata=1"), ""),   None, "400 MachineMetadata \"1\" is not of the form key=value"),
-        ("new.service",   body("", Some(""), "started"),             None, "400 invalid value \"started\" for desiredState; right would be inactive, loaded or launched"),
+        ("new.service",   body("", Some(""), "started"),             None, "400 invalid value \"started\" for desiredState; expected inactive, loaded or launched"),
         ("new@.service",  body("", Some(""), "launched"),            None, "400 cannot activate template \"new@.service\""),
         ("new@.service",  body("", Some(""), "inactive"),            None, "created"),
         ("old.service",   body("", None, "launched"),                old,  "changed"),
@@ -244,7 +244,7 @@ fn the_api_tells_what_the_registry_holds() {
         reached: DesiredState::Launched,
         launch: Launch(1),
         since: Millis(1),
-        problem: Some("systemd calls its file bad-setting".to_owned()),
+        problem: Some("systemd reports the load state bad-setting".to_owned()),
     };
     let unit_name = name("a");
     for txn in report_states(machine(1), LeaseId(1), [(&unit_name, Some(&state))]) {

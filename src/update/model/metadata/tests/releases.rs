@@ -142,11 +142,14 @@ fn refusals_say_what_and_why() {
         let machine = Machine { now_unix_s, app, ..machine(&running) };
         verify(bytes.as_bytes(), &set(1, 1, &[1]), &machine).expect_err("refused").to_string()
     };
-    assert_eq!(refused("0.3", 0, APP), "version 0.2.0 is not newer than 0.3, which runs");
-    assert_eq!(refused("0.0.9", 0, APP), "version 0.0.9 runs; the release can be installed from 0.1.0 on");
-    let expired = "the release expired on 1970-01-01 00:33:20 and it is 1970-01-01 00:33:21, UTC";
+    assert_eq!(refused("0.3", 0, APP), "version 0.2.0 is not newer than the running version 0.3");
+    assert_eq!(
+        refused("0.0.9", 0, APP),
+        "the release requires version 0.1.0 or later, but the running version is 0.0.9"
+    );
+    let expired = "the release expired on 1970-01-01 00:33:20, and it is now 1970-01-01 00:33:21 UTC";
     assert_eq!(refused("0.1.0", 2001, APP), expired);
-    let app = "the release is for the application {6b6d3a2e-0f5c-4c7e-9b1d-70726f610001}; this is x";
+    let app = "the release is for application {6b6d3a2e-0f5c-4c7e-9b1d-70726f610001}, not x";
     assert_eq!(refused("0.1.0", 0, "x"), app);
 }
 

@@ -23,25 +23,25 @@ fn numbers_of_the_manifest() {
     let (_, _, package) = every_kind();
     #[rustfmt::skip]
     let cases: &[(&str, Change)] = &[
-        ("bad manifest: it says nothing about the hash tree", |m| m.verity = None),
-        ("bad manifest: it does not say what it makes", |m| m.new_partition_info = None),
-        ("bad manifest: it is whole and the release says it is a difference", |m| m.old_partition_info = None),
+        ("bad manifest: it does not describe the hash tree", |m| m.verity = None),
+        ("bad manifest: it does not describe the new system", |m| m.new_partition_info = None),
+        ("bad manifest: it is a full payload, but the release lists it as a delta", |m| m.old_partition_info = None),
         ("the block size is 512 instead of 4096", |m| m.block_size = 512),
         ("the size of the new data is 4096 instead of 36864", |m| m.new_partition_info.as_mut().unwrap().size = 4096),
         ("the size of the old data is 1 instead of 20480", |m| m.old_partition_info.as_mut().unwrap().size = 1),
-        ("bad manifest: no SHA-256 of the new data", |m| m.new_partition_info.as_mut().unwrap().hash.clear()),
-        ("bad manifest: no SHA-256 of the old data", |m| m.old_partition_info.as_mut().unwrap().hash.push(0)),
-        ("bad manifest: a root hash has 32 bytes", |m| m.verity.as_mut().unwrap().root_hash.clear()),
-        ("bad manifest: a salt has 32 bytes", |m| m.verity.as_mut().unwrap().salt.clear()),
-        ("bad manifest: 31 bytes of hashes of 1 parts", |m| m.verity.as_mut().unwrap().part_hashes = vec![0; 31]),
-        ("bad manifest: 64 bytes of hashes of 1 parts", |m| m.verity.as_mut().unwrap().part_hashes = vec![0; 64]),
-        ("bad manifest: a system of 0 blocks", |m| m.verity.as_mut().unwrap().data_blocks = 0),
-        ("bad manifest: a system of 18446744073709551615 blocks", |m| m.verity.as_mut().unwrap().data_blocks = u64::MAX),
+        ("bad manifest: the SHA-256 of the new data is missing", |m| m.new_partition_info.as_mut().unwrap().hash.clear()),
+        ("bad manifest: the SHA-256 of the old data is missing", |m| m.old_partition_info.as_mut().unwrap().hash.push(0)),
+        ("bad manifest: a root hash must be 32 bytes", |m| m.verity.as_mut().unwrap().root_hash.clear()),
+        ("bad manifest: a salt must be 32 bytes", |m| m.verity.as_mut().unwrap().salt.clear()),
+        ("bad manifest: invalid hash list: 31 bytes for 1 parts", |m| m.verity.as_mut().unwrap().part_hashes = vec![0; 31]),
+        ("bad manifest: invalid hash list: 64 bytes for 1 parts", |m| m.verity.as_mut().unwrap().part_hashes = vec![0; 64]),
+        ("bad manifest: invalid system size: 0 blocks", |m| m.verity.as_mut().unwrap().data_blocks = 0),
+        ("bad manifest: invalid system size: 18446744073709551615 blocks", |m| m.verity.as_mut().unwrap().data_blocks = u64::MAX),
         ("the size of the new data is 36864 instead of 40960", |m| m.verity.as_mut().unwrap().data_blocks = 10),
-        ("bad manifest: signatures of 0 bytes", |m| m.signatures_size = 0),
-        ("bad manifest: signatures of 4097 bytes", |m| m.signatures_size = 4097),
-        ("the number of blocks that are written is 7 instead of 9", |m| { m.partition_operations.pop(); }),
-        ("the number of blocks that are written is 10 instead of 9", |m| {
+        ("bad manifest: invalid signature size: 0 bytes", |m| m.signatures_size = 0),
+        ("bad manifest: invalid signature size: 4097 bytes", |m| m.signatures_size = 4097),
+        ("the number of written blocks is 7 instead of 9", |m| { m.partition_operations.pop(); }),
+        ("the number of written blocks is 10 instead of 9", |m| {
             let mut zero = m.partition_operations[1].clone();
             zero.dst_extents[0].start_block = 9;
             m.partition_operations.push(zero);
@@ -51,7 +51,7 @@ fn numbers_of_the_manifest() {
         assert_eq!(refused(&package, |package| change(&mut package.manifest)), *want);
     }
     let place = refused(&package, |package| package.manifest.signatures_offset += 1);
-    assert!(place.starts_with("the place of the signatures is "), "{place}");
+    assert!(place.starts_with("the offset of the signatures is "), "{place}");
     let size = refused(&package, |package| package.manifest.signatures_size -= 1);
     assert!(size.starts_with("the size of the payload is "), "{size}");
     let slot = refused(&package, |package| package.expected.slot_bytes -= 4096);
@@ -59,7 +59,7 @@ fn numbers_of_the_manifest() {
     let root = refused(&package, |package| package.expected.root_hash.0[0] ^= 1);
     assert!(root.starts_with("bad manifest: it makes "), "{root}");
     let whole = refused(&package, |package| package.expected.source_bytes = None);
-    assert_eq!(whole, "bad manifest: it is a difference and the release says it is whole");
+    assert_eq!(whole, "bad manifest: it is a delta, but the release lists it as a full payload");
 }
 
 type ChangeOperation = fn(&mut wire::InstallOperation);
@@ -70,29 +70,29 @@ fn numbers_of_an_operation() {
     let (_, _, package) = every_kind();
     #[rustfmt::skip]
     let cases: &[(usize, &str, ChangeOperation)] = &[
-        (0, "its kind 1 is not known", |o| o.kind = 1),
+        (0, "unknown operation type 1", |o| o.kind = 1),
         (0, "it writes 0 extents instead of one", |o| o.dst_extents.clear()),
         (0, "it writes 2 extents instead of one", |o| o.dst_extents.push(o.dst_extents[0])),
-        (1, "it writes from block 0 on instead of 1", |o| o.dst_extents[0].start_block = 0),
-        (1, "it writes from block 2 on instead of 1", |o| o.dst_extents[0].start_block = 2),
-        (1, "it writes 0 blocks, of 1 to 256", |o| o.dst_extents[0].num_blocks = 0),
-        (1, "it writes 257 blocks, of 1 to 256", |o| o.dst_extents[0].num_blocks = 257),
-        (1, "it writes 18446744073709551615 blocks, of 1 to 256", |o| o.dst_extents[0].num_blocks = u64::MAX),
-        (1, "it has data and its kind needs none", |o| o.data_length = 1),
-        (3, "it has data and its kind needs none", |o| o.data_sha256_hash = vec![0; 32]),
-        (2, "its data is at 0 instead of 4096", |o| o.data_offset = 0),
-        (2, "its data has 0 bytes, of 1 to 1114112", |o| o.data_length = 0),
-        (2, "its data has 1114113 bytes, of 1 to 1114112", |o| o.data_length = (1 << 20) + (1 << 16) + 1),
-        (0, "its data has 4095 bytes and it writes 4096", |o| o.data_length = 4095),
+        (1, "it starts at block 0 instead of 1", |o| o.dst_extents[0].start_block = 0),
+        (1, "it starts at block 2 instead of 1", |o| o.dst_extents[0].start_block = 2),
+        (1, "it writes 0 blocks, expected 1 to 256", |o| o.dst_extents[0].num_blocks = 0),
+        (1, "it writes 257 blocks, expected 1 to 256", |o| o.dst_extents[0].num_blocks = 257),
+        (1, "it writes 18446744073709551615 blocks, expected 1 to 256", |o| o.dst_extents[0].num_blocks = u64::MAX),
+        (1, "it has data, but its type takes none", |o| o.data_length = 1),
+        (3, "it has data, but its type takes none", |o| o.data_sha256_hash = vec![0; 32]),
+        (2, "its data is at offset 0 instead of 4096", |o| o.data_offset = 0),
+        (2, "its data has 0 bytes, expected 1 to 1114112", |o| o.data_length = 0),
+        (2, "its data has 1114113 bytes, expected 1 to 1114112", |o| o.data_length = (1 << 20) + (1 << 16) + 1),
+        (0, "its data has 4095 bytes, but it writes 4096", |o| o.data_length = 4095),
         (4, "its data has no SHA-256", |o| o.data_sha256_hash.clear()),
         (0, "its data has no SHA-256", |o| o.data_sha256_hash.push(0)),
-        (0, "it has source extents", |o| o.src_extents = vec![wire::Extent { start_block: 0, num_blocks: 1 }]),
-        (4, "it has source extents", |o| o.src_extents = vec![wire::Extent { start_block: 0, num_blocks: 2 }]),
-        (3, "it copies 2 blocks from 4 on", |o| o.src_extents[0].start_block = 4),
-        (3, "it copies 2 blocks from 18446744073709551615 on", |o| o.src_extents[0].start_block = u64::MAX),
-        (3, "it copies 0 blocks from 0 on", |o| o.src_extents[1].num_blocks = 0),
-        (3, "it copies 2 blocks from 0 on", |o| o.src_extents[1].num_blocks = 2),
-        (3, "its sources are 1 blocks too few", |o| { o.src_extents.pop(); }),
+        (0, "it has unexpected source extents", |o| o.src_extents = vec![wire::Extent { start_block: 0, num_blocks: 1 }]),
+        (4, "it has unexpected source extents", |o| o.src_extents = vec![wire::Extent { start_block: 0, num_blocks: 2 }]),
+        (3, "invalid source extent of 2 blocks at block 4", |o| o.src_extents[0].start_block = 4),
+        (3, "invalid source extent of 2 blocks at block 18446744073709551615", |o| o.src_extents[0].start_block = u64::MAX),
+        (3, "invalid source extent of 0 blocks at block 0", |o| o.src_extents[1].num_blocks = 0),
+        (3, "invalid source extent of 2 blocks at block 0", |o| o.src_extents[1].num_blocks = 2),
+        (3, "its source extents are 1 blocks too short", |o| { o.src_extents.pop(); }),
     ];
     for (index, wrong, change) in cases {
         let got = refused(&package, |package| change(&mut package.manifest.partition_operations[*index]));
@@ -109,7 +109,7 @@ fn whole_payload_needs_no_old_system() {
         let operation = &mut package.manifest.partition_operations[0];
         operation.kind = Kind::SourceZstdDiff as u32;
     });
-    assert_eq!(copy, "bad manifest: operation 0: it needs an old system and the payload is whole");
+    assert_eq!(copy, "bad manifest: operation 0: it reads the old system, but this is a full payload");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn header_is_checked_though_it_is_signed() {
     assert_eq!(head(|bytes| bytes[11] = 2), Fault::BadMagic);
     assert_eq!(
         head(|bytes| bytes[19] ^= 1),
-        Fault::Manifest("it has another size than the header says".into())
+        Fault::Manifest("its size differs from the size in the header".into())
     );
     assert!(matches!(head(|bytes| bytes[20..40].fill(0xff)), Fault::Manifest(_)));
     assert_eq!(&package.bytes[..4], MAGIC);
