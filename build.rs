@@ -1,5 +1,8 @@
 //! Makes the released binary smaller at its last link.
 
+#[path = "buildroot/commit.rs"]
+mod commit;
+
 use std::{env, fs, path::Path};
 
 /// What only unwinding reads. The released binary ends at a panic and at a C++
@@ -9,6 +12,7 @@ const NO_UNWINDING: &str =
     "SECTIONS { /DISCARD/ : { *(.eh_frame) *(.gcc_except_table*) } } INSERT AFTER .comment;\n";
 
 fn main() {
+    commit::main();
     println!("cargo:rerun-if-changed=build.rs");
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         // Templates of C++ and generics of Rust leave many twins. Nothing here

@@ -25,6 +25,7 @@ fn usage() -> Usage {
     let file =
         Argument { help: "the file to write (default: /etc/environment)", ..Argument::list("[FILE]")[0] };
     Usage { arguments: vec![file], ..Usage::new(APPLET.name, about) }
+        .with_examples(&["coreos-setup-environment /etc/environment"])
 }
 
 const FILE: &str = "/etc/environment";

@@ -16,6 +16,7 @@ fn usage() -> Usage {
         notes: vec![engine.to_owned()],
         ..Usage::new(APPLET.name, "Run containers with Docker's command-line interface.")
     }
+    .with_examples(&["docker run --rm -p 80:80 nginx"])
 }
 
 fn main(words: Vec<String>) -> ExitCode {

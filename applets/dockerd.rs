@@ -18,12 +18,12 @@ fn usage() -> Usage {
     let commands = vec![PROGRAM.usage("prepare", PREPARE), Usage::new("serve", SERVE)];
     let about = "Prepare the machine for containers, and serve the Docker API.";
     Usage { commands, ..Usage::new(APPLET.name, about) }
+        .with_examples(&["dockerd prepare --registry-mirror=https://mirror.example.com", "dockerd serve"])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
-    let help = || format!("dockerd prepare: {PREPARE}\ndockerd serve: {SERVE}\n\n{}", PROGRAM.help());
-    if let Some(told) = start::about(APPLET.name, &args, help) {
-        return told;
+    if start::prints_version(APPLET.name, &args) {
+        return ExitCode::SUCCESS;
     }
     let done = match args.split_first() {
         Some((word, rest)) if word == "prepare" => {

@@ -29,7 +29,11 @@ fn usage() -> Usage {
         )),
         started(GATEWAY.usage("gateway", "Run a TCP proxy that forwards connections to the members.")),
     ];
-    usage
+    usage.with_examples(&[
+        "etcd --name m1 --data-dir /var/lib/etcd",
+        "etcd grpc-proxy start --endpoints 10.0.0.11:2379",
+        "etcd gateway start --endpoints 10.0.0.11:2379",
+    ])
 }
 
 /// The image's own settings. In a file, since the kernel command line is stronger
@@ -40,15 +44,10 @@ fn main(args: Vec<String>) -> ExitCode {
     match args.first().map(|word| word.trim_start_matches('-')) {
         Some("grpc-proxy") => return proa_etcd_server::proxy::main(&args[1..]),
         Some("gateway") => return proa_etcd_server::relay::gateway(&args[1..]),
-        Some("help" | "h") => {
-            print!("{}", PROGRAM.help());
-            println!("Settings are also read from {FILE}, if it exists.");
-            return ExitCode::SUCCESS;
-        }
         // Scripts look for this line.
         Some("version") => {
             println!("etcd Version: {}", proa_etcd_member::PROTOCOL_VERSION);
-            println!("Proa: {}", env!("CARGO_PKG_VERSION"));
+            println!("Proa: {}", proa_base::version::full());
             return ExitCode::SUCCESS;
         }
         Some(_) | None => {}

@@ -19,12 +19,12 @@ fn usage() -> Usage {
         PROGRAM.usage(APPLET.name, "Run the cluster agent, which schedules and runs units on this machine.");
     usage.flags.push(Flag::value("config", "file", "configuration file (default /etc/fleet/fleet.conf)"));
     usage.notes.push(FILE.to_owned());
-    usage
+    usage.with_examples(&["fleetd --listen 0.0.0.0:49153 --metadata region=eu"])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
-    if let Some(code) = start::about("fleetd", &args, || format!("{}{FILE}\n", PROGRAM.help())) {
-        return code;
+    if start::prints_version(APPLET.name, &args) {
+        return ExitCode::SUCCESS;
     }
     let config = match Config::load(&args) {
         Ok(config) => config,

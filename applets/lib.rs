@@ -24,13 +24,13 @@ mod slotctl;
 mod start;
 mod update_engine;
 mod update_engine_client;
-mod usage;
 
 use std::process::ExitCode;
 
 use proa_base::usage::Usage;
 
 pub use own::{own, start, usage};
+pub use proa_base::version::set_commit;
 
 /// One command of the binary.
 pub struct Applet {

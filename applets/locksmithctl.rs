@@ -9,7 +9,7 @@ use proa_base::{
     flags,
     settings::list,
     text::{printable, printable_lines},
-    usage::{Argument, Flag, Usage, rows},
+    usage::{Argument, Flag, Usage},
 };
 use proa_net::tls::Pass;
 use proa_update_engine::{
@@ -29,14 +29,13 @@ pub const APPLET: Applet = Applet { name: "locksmithctl", link: "/usr/bin/locksm
 const USUAL_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
 /// Each command, its arguments, what it does.
-const COMMANDS: [(&str, &str, &str); 7] = [
+const COMMANDS: [(&str, &str, &str); 6] = [
     ("status", "", "Show who holds the reboot lock, and what this machine's reboot is waiting for."),
     ("lock", "[ID]", "Acquire the lock for this machine or for ID, until it is unlocked."),
     ("unlock", "[ID]", "Release the lock held by this machine or by ID."),
     ("set-max", "N", "Set how many machines may reboot at the same time."),
     ("reboot", "", "Acquire the lock, drain this machine, transfer the store's leadership and reboot."),
     ("clear", "VERSION", "Allow machines to boot a release that is marked as failed or suspect."),
-    ("help", "", "Print help."),
 ];
 
 const FLAGS: [Flag; 10] = [
@@ -63,7 +62,7 @@ const FLAGS: [Flag; 10] = [
     Flag::switch("json", "print the status as a JSON object"),
     Flag::switch("version", "print the version"),
     Flag::switch("debug", "accepted, without effect"),
-    Flag::switch("help", "Print help."),
+    Flag::HELP,
 ];
 
 const ENVIRONMENT: &str = "Flags can also be set in the environment, as LOCKSMITHCTL_NAME.";
@@ -78,16 +77,14 @@ fn usage() -> Usage {
         notes: vec![ENVIRONMENT.to_owned()],
         ..Usage::new(APPLET.name, "Inspect and manage the cluster's reboot lock.")
     }
-}
-
-fn help() -> String {
-    let commands = COMMANDS.map(|(name, arguments, about)| (format!("{name} {arguments}"), about));
-    let flags = FLAGS.map(|flag| (flag.spelling(), flag.help));
-    format!(
-        "Usage: locksmithctl [flags] <command>\n\nCommands:\n{}\nFlags:\n{}\n{ENVIRONMENT}\n",
-        rows(commands),
-        rows(flags)
-    )
+    .with_examples(&[
+        "locksmithctl status",
+        "locksmithctl lock",
+        "locksmithctl unlock 4f1d7c02a83c90e1d27be6544f1d7c02",
+        "locksmithctl set-max 2",
+        "locksmithctl reboot",
+        "locksmithctl clear 0.1.1",
+    ])
 }
 
 /// A command line, understood.
@@ -154,12 +151,12 @@ fn main(args: Vec<String>) -> ExitCode {
         Err(text) => return fail(&text),
     };
     if line.version {
-        println!("locksmithctl version {}", env!("CARGO_PKG_VERSION"));
+        println!("{}", proa_base::version::line(APPLET.name));
         return ExitCode::SUCCESS;
     }
     let words: Vec<&str> = line.words.iter().map(String::as_str).collect();
     if line.help || matches!(words.as_slice(), [] | ["help", ..]) {
-        print!("{}", help());
+        print!("{}", usage().help(&[]));
         return ExitCode::SUCCESS;
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -279,7 +276,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named() {
-        for (text, want) in [("status --grup g", "--grup"), ("status --group", "--group needs a value")] {
+        for (text, want) in [("status --grup g", "--grup"), ("status --group", "--group requires a value")] {
             assert!(parse(text).unwrap_err().contains(want), "{text}");
         }
         assert!(parse("--etcd-keyfile k status").unwrap().endpoints().is_err());

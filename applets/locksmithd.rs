@@ -17,14 +17,12 @@ fn usage() -> Usage {
     let mut usage =
         PROGRAM.usage(APPLET.name, "Reboot this machine after an update, when it is safe for the cluster.");
     usage.notes.push(FILES.to_owned());
-    usage
+    usage.with_examples(&["locksmithd --reboot-strategy etcd-lock --lock-group web"])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
-    if let Some(code) = start::about("locksmithd", &args, || {
-        format!("{}{FILES}\n", PROGRAM.help().replacen("update_engine", "locksmithd", 1))
-    }) {
-        return code;
+    if start::prints_version(APPLET.name, &args) {
+        return ExitCode::SUCCESS;
     }
     proa_base::log::start("info");
     let config = match locksmith::config::Config::load(&args) {

@@ -11,12 +11,14 @@ use crate::{Applet, start};
 pub const APPLET: Applet = Applet { name: "omahad", link: "/usr/bin/omahad", main, usage };
 
 fn usage() -> Usage {
-    PROGRAM.usage(APPLET.name, "Run the update server, which serves releases and controls their rollout.")
+    PROGRAM
+        .usage(APPLET.name, "Run the update server, which serves releases and controls their rollout.")
+        .with_examples(&["omahad --packages /srv/releases --endpoints https://10.0.0.11:2379"])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
-    if let Some(code) = start::about("omahad", &args, || PROGRAM.help()) {
-        return code;
+    if start::prints_version(APPLET.name, &args) {
+        return ExitCode::SUCCESS;
     }
     let config = match Config::load(&args) {
         Ok(config) => config,

@@ -23,30 +23,33 @@ use crate::{Applet, init::KNOWN};
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "proa-install", link: "/usr/bin/proa-install", main, usage };
 
-/// Install the system that runs on another disk of this machine, which then starts by itself. All
-/// machines that you install from the same system get the same key, which closes their cluster.
+/// Install the running system to another disk of this machine. All machines installed from the same medium
+/// get the same cluster key, which enables authentication.
 #[derive(FromArgs, ArgsInfo, Debug)]
 struct Install {
-    /// the disk, /dev/nvme0n1
+    /// the target disk, such as /dev/nvme0n1
     #[argh(positional)]
     disk: Option<PathBuf>,
-    /// show the disks of this machine and what is on them, and do nothing else
+    /// list this machine's disks and their contents, then exit
     #[argh(switch)]
     list: bool,
-    /// the new machine's own words for the kernel command line, in quotes; they go to
-    /// cmdline.txt on its boot partition (default: those of this machine's)
+    /// kernel parameters for the installed system, in quotes; they are saved in cmdline.txt on its boot
+    /// partition (default: those of the running system)
     #[argh(option)]
     cmdline: Option<String>,
-    /// replace what is on the disk
+    /// erase the disk even if it is not empty
     #[argh(switch)]
     overwrite: bool,
-    /// without a key: who reaches the machine is root on its whole cluster
+    /// install without a cluster key; anyone who can reach the machine then has root access to its cluster
     #[argh(switch)]
     open: bool,
 }
 
 fn usage() -> Usage {
-    crate::usage::of::<Install>(APPLET.name)
+    proa_base::usage::of::<Install>(APPLET.name).with_examples(&[
+        "proa-install --list",
+        "proa-install --cmdline 'etcd.discovery=lan://mycluster?size=3' /dev/nvme0n1",
+    ])
 }
 
 fn main(args: Vec<String>) -> ExitCode {

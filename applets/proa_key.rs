@@ -33,7 +33,7 @@ pub const APPLET: Applet = Applet { name: "proa-key", link: "/usr/bin/proa-key",
 /// 2025-01-01: no clock that is right says less.
 const EARLIEST_UNIX_S: u64 = 1_735_689_600;
 
-/// Make a cluster's key, and what follows from it.
+/// Manage the cluster key and users' identities.
 #[derive(FromArgs, ArgsInfo, Debug)]
 struct Key {
     #[argh(subcommand)]
@@ -44,56 +44,57 @@ struct Key {
 #[argh(subcommand)]
 enum Command {
     New(New),
-    Ca(Ca),
     Person(Person),
     List(List),
     ShutOut(ShutOut),
     Use(Use),
     Status(Status),
+    Ca(Ca),
 }
 
-/// Print a new key. Machines that are given it as proa.key= are one closed cluster.
+/// Generate a cluster key. Machines with the same key authenticate each other with mutual TLS.
 #[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "new")]
+#[argh(subcommand, name = "generate")]
 struct New {}
 
-/// Print the certificate of this machine's cluster, for programs of others that ask for a CA.
+/// Print the cluster's CA certificate. Third-party clients need it to verify the machines.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "ca")]
 struct Ca {}
 
-/// Print a file with which somebody commands the cluster from any computer: `proa-key person
-/// --name anna > anna.key`, and there `fleetctl --identity anna.key`.
+/// Issue an identity file to a user. It contains a client certificate and its private key, and is passed to
+/// clients with --identity.
 #[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "person")]
+#[argh(subcommand, name = "issue")]
 struct Person {
-    /// the person's name
+    /// the user's name
     #[argh(option)]
     name: String,
-    /// operator: everything; viewer: see everything, change nothing; app: the store, but for
-    /// what the cluster lives by (default operator, with a warning)
+    /// operator has full access, viewer is read-only, and app can use the store except its protected keys
+    /// (default operator, with a warning)
     #[argh(option, arg_name = "operator|viewer|app")]
     role: Option<Role>,
-    /// for how many days it is good (default 365)
+    /// validity in days (default 365)
     #[argh(option, default = "365", from_str_fn(days))]
     days: u32,
-    /// the store in which to record the identity for `proa-key list` (ETCDCTL_ENDPOINTS; on a machine its own)
+    /// client URLs of the store that records the identity for `proa-key list` (default: $ETCDCTL_ENDPOINTS,
+    /// or the local member on a machine)
     #[argh(option)]
     endpoints: Option<String>,
 }
 
-/// List the identities that the cluster knows: those issued on its machines, those that have connected,
-/// and the names that are revoked.
+/// List the known identities. These are the ones that were issued on a machine, have connected, or are
+/// revoked.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list")]
 struct List {
-    /// where the store is asked (ETCDCTL_ENDPOINTS, http://127.0.0.1:2379)
+    /// client URLs of the store (default: $ETCDCTL_ENDPOINTS or http://127.0.0.1:2379)
     #[argh(option)]
     endpoints: Option<String>,
-    /// a person's file (PROA_IDENTITY, ~/.config/proa/identity)
+    /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)
     #[argh(option)]
     identity: Option<String>,
-    /// print JSON: an array
+    /// print a JSON array
     #[argh(switch)]
     json: bool,
 }
@@ -104,39 +105,49 @@ fn days(word: &str) -> Result<u32, String> {
     days.ok_or_else(|| "expected a whole number of days, at least 1".to_owned())
 }
 
-/// Revoke every identity that was issued for a name until now. An operator may have read the
-/// cluster key itself; then rotate that, too.
+/// Revoke all identities issued to a user so far. Operators can read the cluster key, so also rotate the
+/// key after revoking an untrusted operator.
 #[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "shut-out")]
+#[argh(subcommand, name = "revoke")]
 struct ShutOut {
-    /// where the store is asked (ETCDCTL_ENDPOINTS, http://127.0.0.1:2379)
+    /// client URLs of the store (default: $ETCDCTL_ENDPOINTS or http://127.0.0.1:2379)
     #[argh(option)]
     endpoints: Option<String>,
-    /// a person's file (PROA_IDENTITY, ~/.config/proa/identity)
+    /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)
     #[argh(option)]
     identity: Option<String>,
-    /// the person's name
+    /// the user's name
     #[argh(positional)]
     name: String,
 }
 
-/// Have this machine go by the key on standard input from now on. Behind it there may be, parted
-/// by commas, keys that are believed as well, and the word open: machines without a key are, too.
+/// Set this machine's cluster key from standard input. The format is KEY[,KEY...][,open]: additional keys
+/// are also trusted, and open also accepts clients that have no key.
 #[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "use")]
+#[argh(subcommand, name = "set")]
 struct Use {}
 
-/// Say which keys this machine goes by, by the names of their clusters.
+/// Show which cluster keys this machine trusts. Keys are identified by their cluster names and never
+/// printed.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "status")]
 struct Status {
-    /// print JSON: an object
+    /// print a JSON object
     #[argh(switch)]
     json: bool,
 }
 
 fn usage() -> Usage {
-    crate::usage::of::<Key>(APPLET.name)
+    let aliases = &[("new", "generate"), ("person", "issue"), ("shut-out", "revoke"), ("use", "set")];
+    Usage { aliases, ..proa_base::usage::of::<Key>(APPLET.name) }.with_examples(&[
+        "proa-key generate > key.txt",
+        "proa-key issue --name anna --role viewer --days 90 > anna.key",
+        "proa-key list",
+        "proa-key revoke anna",
+        "proa-key set < key.txt",
+        "proa-key status",
+        "proa-key ca > ca.pem",
+    ])
 }
 
 fn main(args: Vec<String>) -> ExitCode {

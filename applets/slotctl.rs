@@ -28,10 +28,10 @@ const SYS_BLOCK: &str = "/sys/class/block";
 /// Digits of a root hash that a table shows: 48 bits tell any two releases apart.
 const HASH_DIGITS: usize = 12;
 
-/// Show and change which system slot boots next.
+/// Show and change which slot boots next.
 #[derive(FromArgs, ArgsInfo, Debug)]
 struct Slotctl {
-    /// disk with the slots, or an image of one (default: the one that runs)
+    /// disk or disk image that contains the slots (default: the boot disk)
     #[argh(option)]
     disk: Option<PathBuf>,
     #[argh(subcommand)]
@@ -46,41 +46,41 @@ enum Command {
     Good(Good),
 }
 
-/// Show each slot, what it holds and which boots next.
+/// List the slots, their contents and which one boots next.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "show")]
 struct Show {
-    /// print JSON: a list of objects
+    /// print a JSON array
     #[argh(switch)]
     json: bool,
 }
 
-/// Change the flags of a slot.
+/// Change the boot flags of a slot.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "set")]
 struct Set {
-    /// slot: its letter or the number of its partition
+    /// slot letter or partition number
     #[argh(positional)]
     slot: String,
-    /// rank among the slots, 0 to 15; 0 never boots
+    /// boot priority from 0 to 15; a slot with priority 0 never boots
     #[argh(option, from_str_fn(nibble))]
     priority: Option<u8>,
-    /// starts left to prove itself, 0 to 15
+    /// remaining boot attempts, from 0 to 15
     #[argh(option, from_str_fn(nibble))]
     tries: Option<u8>,
-    /// whether it has proven itself: yes or no
+    /// whether the slot has booted successfully
     #[argh(option, arg_name = "yes|no", from_str_fn(yes_or_no))]
     successful: Option<bool>,
-    /// do it even if then no slot would boot
+    /// apply the change even if it leaves no bootable slot
     #[argh(switch)]
     force: bool,
 }
 
-/// Say that a slot's system works: it has proven itself.
+/// Mark a slot as successfully booted.
 #[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "good")]
+#[argh(subcommand, name = "mark-good")]
 struct Good {
-    /// slot: its letter or the number of its partition (default: the one that runs)
+    /// slot letter or partition number (default: the running slot)
     #[argh(positional)]
     slot: Option<String>,
 }
@@ -126,7 +126,13 @@ struct Subject {
 }
 
 fn usage() -> Usage {
-    crate::usage::of::<Slotctl>(APPLET.name)
+    Usage { aliases: &[("good", "mark-good")], ..proa_base::usage::of::<Slotctl>(APPLET.name) }.with_examples(
+        &[
+            "slotctl show",
+            "slotctl --disk /dev/nvme0n1 set B --priority 15 --successful yes",
+            "slotctl mark-good",
+        ],
+    )
 }
 
 fn main(args: Vec<String>) -> ExitCode {

@@ -13,7 +13,7 @@ pub const APPLET: Applet = Applet { name: "update_engine", link: "/usr/sbin/upda
 fn usage() -> Usage {
     let mut usage = PROGRAM.usage(APPLET.name, "Download and install OS updates on this machine.");
     usage.notes.push(files());
-    usage
+    usage.with_examples(&["update_engine --server http://10.0.0.2:8000/v1/update/ --group canary"])
 }
 
 fn files() -> String {
@@ -21,8 +21,8 @@ fn files() -> String {
 }
 
 fn main(args: Vec<String>) -> ExitCode {
-    if let Some(code) = start::about("update_engine", &args, || format!("{}{}\n", PROGRAM.help(), files())) {
-        return code;
+    if start::prints_version(APPLET.name, &args) {
+        return ExitCode::SUCCESS;
     }
     // The updater has 16 MiB.
     memory::keep_nothing();

@@ -8,7 +8,7 @@ use std::{
 
 use proa_base::{
     text::{printable, printable_lines},
-    usage::{Flag, Usage, rows},
+    usage::{Flag, Usage},
     utc::utc,
 };
 use proa_update_engine::{bus::Wire, client::Updater, settings::settle};
@@ -40,7 +40,7 @@ const FLAGS: [Flag; 9] = [
         "print why a release failed on this machine, with the end of its kernel log; prints JSON \
          if the output is not a terminal",
     ),
-    Flag::switch("help", "print help"),
+    Flag::HELP,
 ];
 
 fn usage() -> Usage {
@@ -49,14 +49,7 @@ fn usage() -> Usage {
         notes: vec!["Specify exactly one flag. Flags may start with one dash or two.".to_owned()],
         ..Usage::new(APPLET.name, "Query and control this machine's updater.")
     }
-}
-
-fn help() -> String {
-    let flag = |flag: Flag| match flag.takes {
-        Some(_) => (format!("-{}=VERSION", flag.name), flag.help),
-        None => (format!("-{}", flag.name), flag.help),
-    };
-    format!("Usage: update_engine_client FLAG\n\n{}\nFlags have one dash or two.\n", rows(FLAGS.map(flag)))
+    .with_examples(&["update_engine_client -status", "update_engine_client -update_to=0.1.0"])
 }
 
 /// Cells of the progress bar.
@@ -78,7 +71,7 @@ fn main(args: Vec<String>) -> ExitCode {
     let name = flag.strip_prefix("--").or_else(|| flag.strip_prefix('-')).unwrap_or_default();
     let name = name.strip_suffix("=true").unwrap_or(name);
     if name == "help" || name == "h" {
-        print!("{}", help());
+        print!("{}", usage().help(&[]));
         return ExitCode::SUCCESS;
     }
     let version = name.strip_prefix("update_to=");

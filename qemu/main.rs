@@ -5,57 +5,59 @@ mod prompt;
 mod session;
 mod signals;
 
-use argh::FromArgs;
+use argh::{ArgsInfo, FromArgs};
+use proa_base::cli;
 use proa_qemu::{Accel, Console, Image, Machine, Outside, Plan, command_line, disk, hub::Hub};
 use session::Wanted;
 use std::{env, error, path::PathBuf, process::ExitCode, sync::Arc};
 
-/// Boots the image in QEMU, without root rights.
-#[derive(FromArgs)]
+/// Boot the image in QEMU, without root privileges.
+#[derive(FromArgs, ArgsInfo)]
 struct Arguments {
     #[argh(subcommand)]
     command: Command,
 }
 
-#[derive(FromArgs)]
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum Command {
     Cluster(ClusterArguments),
     One(OneArguments),
 }
 
-/// Boots a cluster, runs a unit on it, and opens your shell with its commands; `exit` ends it all.
-#[derive(FromArgs)]
+/// Boot a cluster, run a unit on it, and open a shell that is connected to it. Type exit to stop the
+/// cluster.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "cluster")]
 struct ClusterArguments {
-    /// how many machines, 1 to 9 (3)
+    /// number of machines, from 1 to 9 (default 3)
     #[argh(option, default = "3")]
     machines: u8,
-    /// the unit file to start (a web page from a container)
+    /// unit file to start (default: a web server in a container)
     #[argh(option, default = "place::unit()")]
     unit: PathBuf,
-    /// the folder of the image (the installed one, or build)
+    /// directory of the image (default: the installed image, or build)
     #[argh(option, default = "place::image()")]
     image: PathBuf,
-    /// the proa binary of this host (the one beside proa-qemu)
+    /// proa binary to use on this host (default: the one next to proa-qemu)
     #[argh(option)]
     proa: Option<PathBuf>,
-    /// words to add to the kernel command line
+    /// additional kernel parameters
     #[argh(option, default = "String::new()")]
     append: String,
-    /// end when everything has been shown
+    /// stop the cluster as soon as the unit is running
     #[argh(switch)]
     once: bool,
 }
 
-/// Boots one machine with its console on this terminal; Ctrl-A X ends it.
-#[derive(FromArgs)]
+/// Boot one machine with its console on this terminal. Press Ctrl-A X to stop it.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "one")]
 struct OneArguments {
-    /// the folder of the image (the installed one, or build)
+    /// directory of the image (default: the installed image, or build)
     #[argh(option, default = "place::image()")]
     image: PathBuf,
-    /// words to add to the kernel command line
+    /// additional kernel parameters
     #[argh(option, default = "String::new()")]
     append: String,
 }
@@ -80,18 +82,19 @@ fn main() -> ExitCode {
 
 /// What was typed. Help goes to standard output, what is wrong to standard error on one line.
 fn arguments() -> Result<Arguments, ExitCode> {
-    let name = place::name();
-    let words: Vec<_> = env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    Arguments::from_args(&[&name], &words).map_err(|exit| {
-        if exit.status.is_ok() {
-            println!("{}", exit.output.trim_end());
-            return ExitCode::SUCCESS;
-        }
-        let wrong = exit.output.split_whitespace().collect::<Vec<_>>().join(" ");
-        eprintln!("{name}: {wrong}; run with --help for usage");
-        ExitCode::FAILURE
-    })
+    proa_base::version::set_commit(option_env!("PROA_COMMIT"));
+    let usage = proa_base::usage::of::<Arguments>(if place::name() == "proa" { "proa" } else { "proa-qemu" });
+    let usage = match usage.name {
+        "proa" => usage.with_examples(&["proa cluster --machines 5 --unit my.service"]),
+        _ => usage.with_examples(&["proa-qemu cluster --unit my.service", "proa-qemu one --image build"]),
+    };
+    let mut words: Vec<_> = env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    if words == ["cluster", "--version"] {
+        words.remove(0);
+    }
+    let words = cli::intercept(&usage, words).ok_or(ExitCode::SUCCESS)?;
+    Arguments::from_args(&[usage.name], &words.iter().map(String::as_str).collect::<Vec<_>>())
+        .map_err(|exit| cli::early_exit(&usage, &words, &exit))
 }
 
 fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error>> {

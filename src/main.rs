@@ -11,6 +11,7 @@ use std::{env, os::unix::fs::symlink, path::Path, process::ExitCode};
 const NOT_FOUND: u8 = 127;
 
 fn main() -> ExitCode {
+    proa_applets::set_commit(option_env!("PROA_COMMIT"));
     let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let called = args.next().unwrap_or_default();
     let name = Path::new(&called).file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -34,12 +35,12 @@ fn main() -> ExitCode {
 }
 
 fn usage() -> ExitCode {
-    eprintln!("usage: proa COMMAND [arguments], or through a link named COMMAND");
-    eprintln!("       proa --install-links [DIR]");
     let mut names: Vec<_> = APPLETS.iter().map(|applet| applet.name).collect();
     names.push(cluster::NAME);
     names.sort_unstable();
+    eprintln!("usage: proa COMMAND [ARG...], or run a symbolic link named COMMAND");
     eprintln!("commands: {}", names.join(" "));
+    eprintln!("Run 'proa --help' for more information.");
     ExitCode::from(NOT_FOUND)
 }
 

@@ -335,7 +335,7 @@ mod tests {
         let rows = [
             ("--foo=1",    "unknown flag: --foo"),
             ("a --rev",    "flag needs an argument: --rev"),
-            ("--prefix=x", "invalid argument \"x\" for \"--prefix\" flag: give true or false"),
+            ("--prefix=x", "invalid argument \"x\" for \"--prefix\" flag: expected true or false"),
         ];
         for (line, want) in rows {
             assert_eq!(parse(line).unwrap_err().text, want, "{line}");

@@ -88,7 +88,7 @@ fn is_service(groups: &str) -> bool {
 }
 
 /// The commands that version 2 alone has.
-pub fn older_words() -> impl Iterator<Item = &'static str> {
+fn older_words() -> impl Iterator<Item = &'static str> {
     v2::first_words().filter(|word| is_older_word(word))
 }
 
@@ -162,7 +162,7 @@ mod tests {
             ("ETCDCTL_CACERT=ca.pem", "get /a",                               Ok(Some(V3))),
             ("ETCDCTL_ENDPOINTS=a:1", "get /a",                               Ok(None)),
             ("ETCDCTL_CACERT=ca.pem", "set /a 1",                             Ok(Some(V2))),
-            ("ETCDCTL_API=4",     "set /a 1", Err("unsupported API version ETCDCTL_API=4: give 2 or 3".to_owned())),
+            ("ETCDCTL_API=4",     "set /a 1", Err("unsupported API version ETCDCTL_API=4: expected 2 or 3".to_owned())),
         ];
         for (environment, line, want) in rows {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();

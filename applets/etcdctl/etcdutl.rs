@@ -103,7 +103,12 @@ fn describe() -> Usage {
         );
     }
     program.notes.push("Exit statuses are the same as for etcdctl.".to_owned());
-    program
+    program.with_examples(&[
+        "etcdutl snapshot status backup.db",
+        "etcdutl snapshot restore backup.db --data-dir /var/lib/etcd",
+        "etcdutl defrag --data-dir /var/lib/etcd",
+        "etcdutl backup --data-dir /var/lib/etcd --backup-dir /var/backup",
+    ])
 }
 
 fn main(words: Vec<String>) -> ExitCode {
@@ -137,24 +142,15 @@ fn run(words: &[String]) -> Result<(), Failure> {
         }
     }
     Args::parse_by(words, &tables(&[]))?;
-    let line = |command: &&Command| format!("  {:<22} {}\n", command.words.join(" "), command.help);
-    let (commands, flags) = (candidates.iter().map(line).collect::<String>(), help::flags(GLOBAL));
-    emit(&format!(
-        "{ABOUT}\n\nUsage: etcdutl [flags] COMMAND\n\nCommands:\n{commands}\nFlags of all commands:\n{flags}"
-    ));
+    let group = candidates.first().filter(|_| !places.is_empty()).map(|command| command.words[0]);
+    emit(&help::page(&describe(), group.as_slice()));
     Ok(())
 }
 
 fn run_command(command: &Command, args: &Args, asks_for_help: bool) -> Result<(), Failure> {
     let name = command.words.join(" ");
     if asks_for_help || args.is_on("help") {
-        let page = help::page(
-            &format!("{}.", command.help),
-            &format!("{name} {}", command.arguments),
-            command.flags,
-            GLOBAL,
-        );
-        emit(&page.replace("Usage: etcdctl", "Usage: etcdutl"));
+        emit(&help::page(&describe(), command.words));
         return Ok(());
     }
     if let Some(extra) = args.rest.first().filter(|_| command.arguments.is_empty()) {

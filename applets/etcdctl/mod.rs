@@ -321,7 +321,7 @@ fn places(words: &[String]) -> Option<Vec<usize>> {
 /// The version of etcd whose command set this is, as `etcd --version` has the
 /// server's: scripts compare it.
 fn versions(api: &str) -> String {
-    let (etcd, proa) = (proa_etcd_member::PROTOCOL_VERSION, env!("CARGO_PKG_VERSION"));
+    let (etcd, proa) = (proa_etcd_member::PROTOCOL_VERSION, proa_base::version::full());
     format!("etcdctl version: {etcd}\nAPI version: {api}\nProa: {proa}\n")
 }
 

@@ -6,10 +6,12 @@ use super::{APPLET, COMMANDS, args, failure, v2};
 
 /// All of it. `ETCDCTL_API=2` asks for the commands of version 2, as it does everywhere.
 pub fn usage() -> Usage {
+    if std::env::var("ETCDCTL_API").is_ok_and(|version| version == "2") { v2::usage() } else { v3() }
+}
+
+/// The v3 commands, and those v2 commands whose names are not taken.
+pub fn v3() -> Usage {
     let older = v2::usage();
-    if std::env::var("ETCDCTL_API").is_ok_and(|version| version == "2") {
-        return older;
-    }
     let mut usage = program("Command-line client for the store.", args::GLOBAL, args::SHORT);
     usage.notes = vec![
         "Global flags can also be set in the environment, as ETCDCTL_NAME.".to_owned(),
@@ -29,7 +31,17 @@ pub fn usage() -> Usage {
             usage.commands.push(Usage { flags, is_older: true, ..command });
         }
     }
-    usage
+    usage.with_examples(&[
+        "etcdctl put greeting hello",
+        "etcdctl get --prefix config/",
+        "etcdctl del --prefix old/",
+        "etcdctl watch --prefix config/",
+        "etcdctl lease grant 60",
+        "etcdctl member add m4 --learner --peer-urls http://10.0.0.14:2380",
+        "etcdctl endpoint status --cluster --write-out table",
+        "etcdctl snapshot save backup.db",
+        "etcdctl snapshot restore backup.db --data-dir /var/lib/etcd",
+    ])
 }
 
 /// The program without its commands.

@@ -8,25 +8,26 @@ use proa_base::flags;
 
 use super::old_flags;
 
-/// Hand units to the cluster and see what became of them.
+/// Run and manage units on the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 pub struct Fleetctl {
-    /// where fleetd is: unix:///PATH, http://HOST:PORT or https://HOST:PORT (default unix:///var/run/fleet.sock)
+    /// URL of fleetd: unix:///PATH, http://HOST:PORT or https://HOST:PORT (default
+    /// unix:///var/run/fleet.sock)
     #[argh(option)]
     pub endpoint: Option<String>,
-    /// a person's file for a closed cluster (PROA_IDENTITY, ~/.config/proa/identity)
+    /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)
     #[argh(option)]
     pub identity: Option<String>,
-    /// CA certificates to verify an https endpoint with
+    /// CA bundle used to verify an https endpoint
     #[argh(option)]
     pub ca_file: Option<String>,
     /// client certificate for an https endpoint
     #[argh(option)]
     pub cert_file: Option<String>,
-    /// private key of --cert-file
+    /// private key file for --cert-file
     #[argh(option)]
     pub key_file: Option<String>,
-    /// seconds to wait for one answer of fleetd (default 10)
+    /// timeout for each request to fleetd, in seconds (default 10)
     #[argh(option)]
     pub request_timeout: Option<f64>,
     /// print the version
@@ -80,7 +81,7 @@ pub enum Command {
     Version(Version),
 }
 
-/// Print the unit file of a unit as the cluster has it.
+/// Print a unit file as it is stored in the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "cat")]
 pub struct Cat {
@@ -89,52 +90,52 @@ pub struct Cat {
     pub unit: String,
 }
 
-/// Give no more units to machines; what they have stays.
+/// Stop scheduling new units on machines. Their current units keep running.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "cordon")]
 pub struct Cordon {
-    /// why, for whoever wonders
+    /// reason to show to other users
     #[argh(option, default = "String::new()")]
     pub reason: String,
-    /// machines: ids, the beginning of an id, or self
+    /// machine IDs, unique ID prefixes, or self
     #[argh(positional)]
     pub machines: Vec<String>,
 }
 
-/// Stop units and forget them.
+/// Stop units and remove them from the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "destroy")]
 pub struct Destroy {
-    /// do not wait until they are gone
+    /// do not wait until the units are removed
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// units, also as patterns of existing ones
+    /// unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
 
-/// Give no more units to machines, and move those that they have to others.
+/// Cordon machines and move their units to other machines.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "drain")]
 pub struct Drain {
-    /// why, for whoever wonders
+    /// reason to show to other users
     #[argh(option, default = "String::new()")]
     pub reason: String,
-    /// do not wait until they are empty
+    /// do not wait until the machines are drained
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// machines: ids, the beginning of an id, or self
+    /// machine IDs, unique ID prefixes, or self
     #[argh(positional)]
     pub machines: Vec<String>,
 }
 
-/// Connect standard input and output to a socket on this machine, for a fleetctl with --tunnel.
+/// Connect standard input and output to a local socket. CoreOS fleetctl uses this for --tunnel.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "fd-forward")]
 pub struct FdForward {
@@ -143,17 +144,17 @@ pub struct FdForward {
     pub socket: String,
 }
 
-/// Print what a unit has logged, from the machine it runs on.
+/// Print a unit's log from the machine that runs it.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "journal")]
 pub struct Journal {
-    /// how many of the newest lines (default 10)
+    /// number of recent lines to print (default 10)
     #[argh(option, default = "10")]
     pub lines: u32,
-    /// go on with what is logged from now on
+    /// keep printing new log entries
     #[argh(switch, short = 'f')]
     pub follow: bool,
-    /// how a line looks: short, short-iso, cat, json, verbose, ... (default short)
+    /// output format: short, short-iso, short-precise, cat, json, verbose or with-unit (default short)
     #[argh(option, default = "String::from(\"short\")")]
     pub output: String,
     /// unit whose journal to print
@@ -165,172 +166,172 @@ pub struct Journal {
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list-machines")]
 pub struct ListMachines {
-    /// do not shorten ids and values
+    /// do not truncate IDs and values
     #[argh(switch, short = 'l')]
     pub full: bool,
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// columns, parted by commas: machine,ip,metadata,state,reason
+    /// comma-separated columns: machine,ip,metadata,state,reason
     #[argh(option)]
     pub fields: Option<String>,
-    /// print JSON: a list of objects with these fields
+    /// print a JSON array of objects with the selected fields
     #[argh(switch)]
     pub json: bool,
 }
 
-/// List the unit files of the cluster and what is wanted of them.
+/// List the cluster's unit files with their desired and current states.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list-unit-files")]
 pub struct ListUnitFiles {
-    /// do not shorten ids and values
+    /// do not truncate IDs and values
     #[argh(switch, short = 'l')]
     pub full: bool,
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// columns, parted by commas: unit,hash,dstate,state,target,tmachine,desc,global
+    /// comma-separated columns: unit,hash,dstate,state,target,tmachine,desc,global
     #[argh(option)]
     pub fields: Option<String>,
-    /// print JSON: a list of objects with these fields
+    /// print a JSON array of objects with the selected fields
     #[argh(switch)]
     pub json: bool,
 }
 
-/// List the units on machines and what systemd says of them.
+/// List the scheduled units with their systemd states.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list-units")]
 pub struct ListUnits {
-    /// do not shorten ids and values
+    /// do not truncate IDs and values
     #[argh(switch, short = 'l')]
     pub full: bool,
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// columns, parted by commas: unit,machine,active,sub,load,hash
+    /// comma-separated columns: unit,machine,active,sub,load,hash
     #[argh(option)]
     pub fields: Option<String>,
-    /// print JSON: a list of objects with these fields
+    /// print a JSON array of objects with the selected fields
     #[argh(switch)]
     pub json: bool,
 }
 
-/// Put units on machines without starting them; unit files (also NAME.container) are submitted first.
+/// Schedule units without starting them. Local unit files and .container files are submitted first.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "load")]
 pub struct Load {
-    /// do not wait until they are loaded
+    /// do not wait until the units are loaded
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// take the unit file given in place of the one the cluster has
+    /// replace the cluster's unit file with the local one
     #[argh(switch)]
     pub replace: bool,
-    /// units, unit files, or patterns of existing units
+    /// unit names, unit files, or glob patterns that match existing units
     #[argh(positional, arg_name = "units|files")]
     pub units: Vec<String>,
 }
 
-/// Stop units and start them again where they are, one after the other.
+/// Restart units on their current machines, one at a time.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "restart")]
 pub struct Restart {
-    /// do not wait until they are started
+    /// do not wait until the units have started
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// units, also as patterns of existing ones
+    /// unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
 
-/// Start units on machines; unit files (also NAME.container) are submitted first.
+/// Schedule and start units. Local unit files and .container files are submitted first.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "start")]
 pub struct Start {
-    /// do not wait until they are started
+    /// do not wait until the units have started
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// take the unit file given in place of the one the cluster has
+    /// replace the cluster's unit file with the local one
     #[argh(switch)]
     pub replace: bool,
-    /// units, unit files, or patterns of existing units
+    /// unit names, unit files, or glob patterns that match existing units
     #[argh(positional, arg_name = "units|files")]
     pub units: Vec<String>,
 }
 
-/// Print what systemd says of units, from the machines they run on.
+/// Print the systemd status of units from the machines that run them.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "status")]
 pub struct Status {
-    /// units, also as patterns of existing ones
+    /// unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
 
-/// Stop units and leave them on their machines.
+/// Stop units but keep them scheduled on their machines.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "stop")]
 pub struct Stop {
-    /// do not wait until they have stopped
+    /// do not wait until the units have stopped
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// units, also as patterns of existing ones
+    /// unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
 
-/// Give unit files to the cluster without putting them on a machine.
+/// Upload unit files to the cluster without scheduling them.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "submit")]
 pub struct Submit {
-    /// take the unit file given in place of the one the cluster has
+    /// replace the cluster's unit file with the local one
     #[argh(switch)]
     pub replace: bool,
-    /// unit files: systemd's, or Quadlet's NAME.container
+    /// systemd unit files, or Quadlet .container files
     #[argh(positional, arg_name = "files")]
     pub units: Vec<String>,
 }
 
-/// Give units to machines again.
+/// Allow new units on cordoned or drained machines again.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "uncordon")]
 pub struct Uncordon {
-    /// machines: ids, the beginning of an id, or self
+    /// machine IDs, unique ID prefixes, or self
     #[argh(positional)]
     pub machines: Vec<String>,
 }
 
-/// Stop units and take them off their machines.
+/// Stop units and unschedule them, but keep their unit files in the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "unload")]
 pub struct Unload {
-    /// do not wait until they are off
+    /// do not wait until the units are unloaded
     #[argh(switch)]
     pub no_block: bool,
-    /// looks before giving up waiting; 0 means no limit
+    /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// units, also as patterns of existing ones
+    /// unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
 
-/// Say what is wrong with unit files; the cluster is not asked.
+/// Check unit files for errors, without contacting the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "verify")]
 pub struct Verify {
-    /// unit files: systemd's, or Quadlet's NAME.container
+    /// systemd unit files, or Quadlet .container files
     #[argh(positional, arg_name = "files")]
     pub units: Vec<String>,
 }

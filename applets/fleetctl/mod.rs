@@ -154,7 +154,33 @@ fn usage() -> Usage {
             .to_owned(),
         old_flags::note(),
     ];
-    Usage { is_global: true, notes, statuses: STATUSES, ..crate::usage::of::<args::Fleetctl>(APPLET.name) }
+    Usage {
+        is_global: true,
+        notes,
+        statuses: STATUSES,
+        ..proa_base::usage::of::<args::Fleetctl>(APPLET.name)
+    }
+    .with_examples(&[
+        "fleetctl cat web.service",
+        "fleetctl cordon --reason \"disk replacement\" 4f1d7c02",
+        "fleetctl destroy 'web@*.service'",
+        "fleetctl drain 4f1d7c02",
+        "fleetctl fd-forward /run/fleet.sock",
+        "fleetctl journal -f web.service",
+        "fleetctl list-machines --full",
+        "fleetctl list-unit-files",
+        "fleetctl list-units --fields unit,machine",
+        "fleetctl load web.service",
+        "fleetctl restart web.service",
+        "fleetctl start --replace web.service",
+        "fleetctl status web.service",
+        "fleetctl stop web.service",
+        "fleetctl submit web@.service",
+        "fleetctl uncordon 4f1d7c02",
+        "fleetctl unload web.service",
+        "fleetctl verify web.service",
+        "fleetctl version",
+    ])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
@@ -166,7 +192,11 @@ fn main(args: Vec<String>) -> ExitCode {
     let asked =
         parsed.command.as_ref().filter(|command| !parsed.version && !matches!(command, Command::Version(_)));
     let Some(command) = asked else {
-        println!("fleetctl version {}", env!("CARGO_PKG_VERSION"));
+        match parsed.version {
+            true => println!("{}", proa_base::version::line(APPLET.name)),
+            // Scripts parse this line, which has upstream's format.
+            false => println!("fleetctl version {}", env!("CARGO_PKG_VERSION")),
+        }
         return ExitCode::SUCCESS;
     };
     let (endpoint, warning) = match endpoint::choose(&parsed) {

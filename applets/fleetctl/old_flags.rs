@@ -79,7 +79,7 @@ mod tests {
             ("ssh 0123 ls", "ssh: Proa"),
             ("--endpoint=http://a:1 ssh x", "ssh: Proa"),
             ("-identity ssh --request-timeout 3 --ca-file=c ssh x --endpoint http://a:1", "ssh: Proa"),
-            ("--driver=etcd list-units", "leave the flag out"),
+            ("--driver=etcd list-units", "omit the flag"),
         ] {
             assert!(read(line, "").unwrap_err().output.contains(want), "{line}");
         }

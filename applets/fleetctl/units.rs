@@ -207,8 +207,11 @@ mod tests {
         }
         assert!(find("none").unwrap().is_none() && find("box@7").unwrap().is_none());
         for (word, want) in [
-            ("data.volume", "data.volume: of Quadlet's files only .container is taken"),
-            ("empty.container", "empty.container: a .container file has a section [Container] with Image="),
+            ("data.volume", "data.volume: .container is the only supported Quadlet file type"),
+            (
+                "empty.container",
+                "empty.container: a .container file must have a [Container] section with Image=",
+            ),
         ] {
             let error = find(word).unwrap_err().to_string();
             assert!(error.contains(want), "{error}");

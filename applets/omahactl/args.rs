@@ -6,19 +6,19 @@ use argh::{ArgsInfo, EarlyExit, FromArgs};
 use proa_base::flags;
 use proa_update_model::omaha::PROA_APP;
 
-/// Say which machines get which release when.
+/// Publish OS releases and control their rollout.
 #[derive(FromArgs, ArgsInfo, Debug)]
 pub struct Omahactl {
-    /// where omahad is: http[s]://HOST:PORT (default http://127.0.0.1:8001; OMAHACTL_ENDPOINT)
+    /// URL of omahad's API (default: $OMAHACTL_ENDPOINT or http://127.0.0.1:8001)
     #[argh(option)]
     pub endpoint: Option<String>,
-    /// file of the CAs that an https endpoint must have a certificate of (default: the system's; OMAHACTL_CACERT)
+    /// CA bundle used to verify an https endpoint (default: $OMAHACTL_CACERT or the system's CAs)
     #[argh(option)]
     pub cacert: Option<PathBuf>,
-    /// a person's file for a closed cluster (PROA_IDENTITY, ~/.config/proa/identity)
+    /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)
     #[argh(option)]
     pub identity: Option<String>,
-    /// application id (default Proa's; OMAHACTL_APP)
+    /// Omaha application ID (default: $OMAHACTL_APP or Proa's ID)
     #[argh(option)]
     pub app: Option<String>,
     /// print the version
@@ -44,90 +44,86 @@ pub enum Command {
     Failed(FailedVersions),
 }
 
-/// Releases: what can be installed. `add FILE... --metadata release.json`, `list`, `remove VERSION`;
-/// with the `--app` of clients that know no such metadata, as CoreOS's: `add FILE --version VERSION`
+/// Manage releases.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "release")]
 pub struct Release {
-    /// signed release metadata; its payloads are the FILEs
+    /// signed release metadata (release.json) that lists the payloads
     #[argh(option)]
     pub metadata: Option<PathBuf>,
-    /// version of the payload FILE that has no metadata
+    /// version of a payload that has no metadata
     #[argh(option)]
     pub version: Option<String>,
-    /// URL of a folder that has the payloads; they are not sent to omahad then
+    /// base URL where the payloads are hosted; they are then not uploaded to omahad
     #[argh(option)]
     pub codebase: Option<String>,
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// print JSON in place of a table
+    /// print JSON instead of a table
     #[argh(switch)]
     pub json: bool,
-    /// what to do, and with what
+    /// the subcommand and its arguments
     #[argh(positional)]
     pub words: Vec<String>,
 }
 
-/// Channels: names of versions. `set NAME VERSION`, `list`, `remove NAME`
+/// Manage channels. A channel points to one release.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "channel")]
 pub struct Channel {
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// print JSON in place of a table
+    /// print JSON instead of a table
     #[argh(switch)]
     pub json: bool,
-    /// what to do, and with what
+    /// the subcommand and its arguments
     #[argh(positional)]
     pub words: Vec<String>,
 }
 
-/// Groups of machines: `add NAME [SETTING=VALUE]...`, `set NAME SETTING=VALUE...`, `list`, `show NAME`,
-/// `pause NAME`, `resume NAME`, `halt NAME [REASON]`, `clear NAME`, `remove NAME`. Settings: channel,
-/// aliases, percentage, max-concurrent, rate (5/1h), safe-mode, office-hours
-/// ("Mon-Fri 09:00-17:00 +01:00"), poll-interval, paused
+/// Manage update groups and their rollouts.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "group")]
 pub struct Group {
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// print JSON in place of a table
+    /// print JSON instead of a table
     #[argh(switch)]
     pub json: bool,
-    /// what to do, and with what
+    /// the subcommand and its arguments
     #[argh(positional)]
     pub words: Vec<String>,
 }
 
-/// Machines that asked: `list [GROUP]`, `show MACHINE`, `forget MACHINE`
+/// Inspect the machines that check for updates.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "instance")]
 pub struct Instance {
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// print JSON in place of a table
+    /// print JSON instead of a table
     #[argh(switch)]
     pub json: bool,
-    /// what to do, and with what
+    /// the subcommand and its arguments
     #[argh(positional)]
     pub words: Vec<String>,
 }
 
-/// Versions that failed and are offered to nobody: `list`, `clear VERSION`
+/// Manage failed versions, which are no longer offered.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "failed")]
 pub struct FailedVersions {
-    /// no header line
+    /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// print JSON in place of a table
+    /// print JSON instead of a table
     #[argh(switch)]
     pub json: bool,
-    /// what to do, and with what
+    /// the subcommand and its arguments
     #[argh(positional)]
     pub words: Vec<String>,
 }

@@ -112,7 +112,7 @@ fn main(args: Vec<String>) -> ExitCode {
         Err(exit) => return crate::start::early(&APPLET, &args, &exit),
     };
     let Some(command) = parsed.command.as_ref().filter(|_| !parsed.version) else {
-        println!("omahactl version {}", env!("CARGO_PKG_VERSION"));
+        println!("{}", proa_base::version::line(APPLET.name));
         return ExitCode::SUCCESS;
     };
     let pass = match Pass::of_user(parsed.identity.clone()) {
@@ -182,7 +182,7 @@ async fn run(remote: &Remote, command: &Command) -> Result<String, Error> {
                 let found = remote.get(&format!("instances/{}", name(machine)?)).await?;
                 Ok(told(args.json, &found, |one| show::instance(one, args.no_legend)))
             }
-            ["forget", machine] => {
+            ["remove", machine] => {
                 remote.delete(&format!("instances/{}", name(machine)?)).await?;
                 Ok(format!("removed the record of machine {machine}\n"))
             }

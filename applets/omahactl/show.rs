@@ -251,7 +251,7 @@ mod tests {
             "rollout": {"in_progress": {"m1": {"version": "2.0"}, "m2": {"version": "1.9"}}},
         });
         let list = Value::Array(vec![group]);
-        assert!(notes(&list, "stable", "1.9").starts_with("1 machines of group stable have a newer"));
+        assert!(notes(&list, "stable", "1.9").starts_with("1 machines in group stable already have a newer"));
         assert_eq!(notes(&list, "stable", "2.0") + &notes(&list, "beta", "1.9"), "");
     }
 }

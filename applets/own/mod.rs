@@ -3,9 +3,14 @@
 mod complete;
 mod install;
 
-use std::process::ExitCode;
+use std::{
+    env,
+    process::{self, ExitCode},
+};
 
 use proa_base::{
+    cli,
+    copied::is_machine,
     near::{hint, nearest},
     usage::{Argument, Flag, Page, Usage},
 };
@@ -14,11 +19,29 @@ use crate::{APPLETS, Applet};
 
 /// Runs a command with the words behind its name.
 pub fn start(applet: &Applet, words: Vec<String>) -> ExitCode {
-    match complete::is_asked(&words) {
-        // It asks its engine.
-        true if applet.name != "docker" => complete::answer(&(applet.usage)(), &words),
-        _ => (applet.main)(words),
+    let is_version = matches!(words.as_slice(), [only] if only.trim_start_matches('-') == "version");
+    let handles_all = match applet.name {
+        // The kernel passes init the parameters that it does not know itself.
+        "init" => process::id() == 1,
+        // podman completes and prints help, and clients parse its version.
+        "docker" => is_machine(),
+        _ => false,
+    };
+    if handles_all {
+        return (applet.main)(words);
     }
+    if complete::is_asked(&words) && applet.name != "docker" {
+        return complete::answer(&(applet.usage)(), &words);
+    }
+    let words = match applet.name {
+        // Scripts parse upstream's version format.
+        "etcd" | "etcdutl" if is_version => Some(vec!["version".to_owned()]),
+        // These accept abbreviated commands, and print the same help layout themselves.
+        "etcdctl" | "etcdutl" => Some(words),
+        "docker" if words.len() > 1 => Some(words),
+        _ => cli::intercept(&(applet.usage)(), words),
+    };
+    words.map_or(ExitCode::SUCCESS, applet.main)
 }
 
 /// What `proa` takes: its own words, and every command.
@@ -54,7 +77,11 @@ pub fn usage() -> Usage {
         ),
     ];
     let about = "The multicall binary that contains all of Proa's commands.";
-    Usage { flags, commands, statuses: STATUSES, ..Usage::new("proa", about) }
+    Usage { flags, commands, statuses: STATUSES, ..Usage::new("proa", about) }.with_examples(&[
+        "proa man fleetctl",
+        "proa completion bash",
+        "proa cluster --machines 3",
+    ])
 }
 
 /// What shells answer for a command that does not exist.
@@ -74,7 +101,14 @@ pub fn own(word: &str, rest: Vec<String>) -> Option<ExitCode> {
     }
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
-        ["help" | "--help" | "-h"] => page("proa").map(|page| print!("{}", page.text())),
+        ["help" | "--help" | "-h" | "--version" | "-version"] | ["man" | "completion", "--help" | "-h"] => {
+            cli::intercept(&usage(), words.iter().map(|word| (*word).to_owned()).collect());
+            Ok(())
+        }
+        ["version"] => {
+            println!("{}", proa_base::version::line("proa"));
+            Ok(())
+        }
         ["help" | "man", name] => page(name).map(|page| print!("{}", page.text())),
         ["man", ..] => Err("specify one command, for example: proa man fleetctl".to_owned()),
         ["completion", shell] => install::script(shell, &install::names()).map(|script| print!("{script}")),

@@ -2,6 +2,51 @@
 
 use std::{error::Error, process::ExitCode};
 
+use argh::EarlyExit;
+
+use crate::usage::{Request, Usage};
+
+/// Prefix of argh's error for an unknown argument.
+const UNRECOGNIZED: &str = "Unrecognized argument: ";
+
+/// Prints help or the version if the arguments request it. Otherwise returns the arguments to run with.
+pub fn intercept(usage: &Usage, words: Vec<String>) -> Option<Vec<String>> {
+    let text = match usage.request(words) {
+        Request::Run(words) => return Some(words),
+        Request::Help(text) => text,
+        Request::Version => crate::version::line(usage.name) + "\n",
+    };
+    end_with_reader();
+    print!("{text}");
+    None
+}
+
+/// Reports why argh stopped parsing: help goes to standard output, an error to standard error on one line.
+pub fn early_exit(usage: &Usage, words: &[String], exit: &EarlyExit) -> ExitCode {
+    if exit.status.is_ok() {
+        print!("{}", usage.help(words));
+        return ExitCode::SUCCESS;
+    }
+    let (name, text) = (usage.name, on_one_line(&exit.output));
+    let help = format!("run '{name} --help' for usage");
+    let hint = match text.strip_prefix(UNRECOGNIZED) {
+        Some(word) => usage.hint(words, word, &help),
+        None => help,
+    };
+    eprintln!("{name}: {}; {hint}", crate::text::printable(text.trim_end_matches('.')));
+    ExitCode::FAILURE
+}
+
+/// Joins a heading that ends in a colon with the list below it.
+fn on_one_line(text: &str) -> String {
+    let mut joined = String::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        joined += if joined.is_empty() || joined.ends_with(':') { " " } else { ", " };
+        joined += line;
+    }
+    joined.trim_start().to_owned()
+}
+
 /// Lets a command whose reader has gone end quietly, as C programs do.
 ///
 /// Rust ignores SIGPIPE, and `println!` would panic in `fleetctl list-units | head`.
@@ -62,6 +107,13 @@ mod tests {
     #[derive(Debug, thiserror::Error)]
     #[error("outer")]
     struct Outer(#[source] std::io::Error);
+
+    #[test]
+    fn a_list_stands_behind_what_it_is_of() {
+        let missing = "Required positional arguments not provided:\n    slot\n    rank\n\n";
+        assert_eq!(on_one_line(missing), "Required positional arguments not provided: slot, rank");
+        assert_eq!(on_one_line("Unrecognized argument: x\n"), "Unrecognized argument: x");
+    }
 
     #[test]
     fn a_chain_is_one_line() {

@@ -22,4 +22,5 @@ pub mod settings;
 pub mod text;
 pub mod usage;
 pub mod utc;
+pub mod version;
 pub mod wall;

@@ -26,9 +26,7 @@ pub struct Setting {
 }
 
 /// What the help of a setting begins with that is taken and changes nothing; the reason follows.
-const WITHOUT_EFFECT: &str = "accepted, without effect: ";
-/// Columns of lists in `--help`.
-const HELP_COLUMNS: usize = 100;
+pub(crate) const WITHOUT_EFFECT: &str = "accepted, without effect: ";
 
 impl Setting {
     /// Why this setting changes nothing; `None` for one that does.
@@ -285,26 +283,6 @@ impl Program {
         self.settle(args, &env, &crate::cmdline::parse(&line), file)
     }
 
-    /// The text of `--help`.
-    pub fn help(&self) -> String {
-        let mut text = format!("Usage: {} [flags]\n\n", self.name);
-        let (unused, used): (Vec<&Setting>, Vec<&Setting>) =
-            self.settings.iter().partition(|setting| setting.without_effect().is_some());
-        for setting in used {
-            let default = match setting.default {
-                "" => String::new(),
-                default => format!(" (default {default})"),
-            };
-            text.push_str(&format!("  --{:<30} {}{default}\n", setting.name, setting.help));
-        }
-        text.push_str(&listed(&unused));
-        text.push_str(&format!(
-            "\nEach flag is also {}_NAME in the environment and {}.name= on the kernel command line.\n",
-            self.env, self.cmdline
-        ));
-        text
-    }
-
     /// The setting of this name.
     pub fn find(&self, name: &str) -> Option<&'static Setting> {
         self.settings.iter().find(|setting| setting.name == name)
@@ -381,22 +359,6 @@ impl Program {
 /// Files have times in nanoseconds, flags with their units.
 fn is_same_time(one: &str, other: &str) -> bool {
     duration::parse(one).is_ok_and(|time| duration::parse(other) == Ok(time))
-}
-
-/// Settings that change nothing, as a paragraph of `--help`.
-fn listed(unused: &[&Setting]) -> String {
-    let Some((first, rest)) = unused.split_first() else { return String::new() };
-    let mut text =
-        "\nTaken as well, without effect; whoever changes one finds the reason in the log:\n".to_owned();
-    let mut line = format!("  --{}", first.name);
-    for setting in rest {
-        if line.len() + setting.name.len() + 3 > HELP_COLUMNS {
-            text.push_str(&line);
-            line = "\n ".to_owned();
-        }
-        line.push_str(&format!(" --{}", setting.name));
-    }
-    text + &line + "\n"
 }
 
 struct Spellings {

@@ -2,10 +2,15 @@
 //! the answers to slips are made of. It is made of the tables that parse the command line.
 
 mod complete;
+mod from_argh;
+mod help;
 mod page;
+mod request;
 
 pub use complete::{Answer, Kind};
-pub use page::{Page, rows};
+pub use from_argh::of;
+pub use page::Page;
+pub use request::Request;
 
 use crate::near;
 
@@ -29,6 +34,10 @@ pub struct Usage {
     pub is_older: bool,
     /// What it reads on the kernel command line, if it has no other place to be told.
     pub kernel_words: Vec<(String, &'static str)>,
+    /// Former names of its commands, each with the current name. Help does not list them.
+    pub aliases: &'static [(&'static str, &'static str)],
+    /// Shell command lines that show how to use it.
+    pub examples: Vec<&'static str>,
     /// What else its page says.
     pub notes: Vec<String>,
     /// Exit statuses, where they are others than [`STATUSES`].
@@ -69,6 +78,17 @@ pub struct Argument {
 }
 
 impl Flag {
+    /// `-h, --help`, which every command accepts.
+    pub const HELP: Self = Self { letter: Some('h'), ..Self::switch("help", "print help") };
+
+    /// The help text with the default value.
+    fn description(&self) -> String {
+        match self.default {
+            "" => self.help.to_owned(),
+            default => format!("{} (default {default})", self.help),
+        }
+    }
+
     /// A flag that stands alone.
     pub const fn switch(name: &'static str, help: &'static str) -> Self {
         Self { name, letter: None, takes: None, help, default: "" }

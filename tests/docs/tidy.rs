@@ -29,7 +29,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-update-model", "proa-net"]),
     ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model"]),
-    ("qemu",             "proa-qemu",         Kind::Io,   &[]),
+    ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
     ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-boot", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net"]),
     ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),

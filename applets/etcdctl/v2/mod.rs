@@ -317,8 +317,8 @@ fn without_command(words: &[String], arguments: &[&str]) -> Result<(), End> {
     let group: Vec<&Command> =
         COMMANDS.iter().filter(|command| Some(&command.words[0]) == about.first()).collect();
     let page = match about.as_slice() {
-        [] => help(&COMMANDS.iter().collect::<Vec<_>>()),
-        [_] if !group.is_empty() => help(&group),
+        [] => help::page(&usage(), &[]),
+        [_] if !group.is_empty() => help::page(&usage(), &about),
         [word, rest @ ..] => {
             let unknown = if group.is_empty() { word } else { rest.first().unwrap_or(word) };
             let text = format!("No help topic for '{unknown}'");
@@ -334,17 +334,6 @@ fn without_command(words: &[String], arguments: &[&str]) -> Result<(), End> {
     Ok(())
 }
 
-fn help(commands: &[&Command]) -> String {
-    let mut text =
-        "etcdctl asks the store by the API version 2.\n\nUsage: etcdctl [flags] COMMAND\n\nCommands:\n"
-            .to_owned();
-    for command in commands {
-        text += &format!("  {:<16} {}\n", command.words.join(" "), command.help);
-    }
-    text + "\nFlags of all commands:\n" + &help::flags(GLOBAL)
-}
-
 fn help_of(command: &Command) -> String {
-    let usage = format!("{} {}", command.words.join(" "), command.arguments);
-    help::page(command.help, &usage, command.flags, GLOBAL)
+    help::page(&usage(), command.words)
 }

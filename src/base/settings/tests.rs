@@ -72,12 +72,12 @@ fn a_bad_word_is_named_as_the_user_wrote_it() {
     #[rustfmt::skip]
     let cases = [
         ("--dta-dir=x", "",             "",             "unknown flag --dta-dir; did you mean --data-dir?"),
-        ("--moon=x",    "",             "",             "unknown flag --moon; etcd --help lists what there is"),
-        ("--data-dir",  "",             "",             "flag --data-dir needs a value"),
-        ("start",       "",             "",             "unexpected argument \"start\"; etcd takes only flags"),
-        ("--ticks 0",   "",             "",             "--ticks: bad value \"0\": give a whole number from 1 up"),
-        ("",            "ETCD_TICKS=x", "",             "ETCD_TICKS: bad value \"x\": give a whole number from 1 up"),
-        ("",            "",             "etcd.ticks=x", "etcd.ticks: bad value \"x\": give a whole number from 1 up"),
+        ("--moon=x",    "",             "",             "unknown flag --moon; run 'etcd --help' for usage"),
+        ("--data-dir",  "",             "",             "flag --data-dir requires a value"),
+        ("start",       "",             "",             "unexpected argument \"start\"; etcd accepts only flags"),
+        ("--ticks 0",   "",             "",             "--ticks: bad value \"0\": expected a positive integer"),
+        ("",            "ETCD_TICKS=x", "",             "ETCD_TICKS: bad value \"x\": expected a positive integer"),
+        ("",            "",             "etcd.ticks=x", "etcd.ticks: bad value \"x\": expected a positive integer"),
     ];
     for (args, env, line, want) in cases {
         assert_eq!(settle(args, env, line, "").unwrap_err().to_string(), want);
@@ -91,7 +91,7 @@ fn review_names_unknown_keys_and_bad_values() {
         review(&[&PROGRAM], &line),
         [
             "unknown key etcd.tikcs on the kernel command line; did you mean etcd.ticks?",
-            "etcd.ticks: bad value \"no\" on the kernel command line: give a whole number from 1 up",
+            "etcd.ticks: bad value \"no\" on the kernel command line: expected a positive integer",
         ]
     );
 }

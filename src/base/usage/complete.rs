@@ -90,7 +90,7 @@ impl Usage {
 }
 
 /// What a command is for, or at least what there is below it.
-fn about(command: &Usage) -> String {
+pub(super) fn about(command: &Usage) -> String {
     if !command.about.is_empty() {
         return line(command.about);
     }

@@ -43,6 +43,10 @@ impl Page {
             page.heading("COMMANDS");
             page.commands(usage.name, usage);
         }
+        if !usage.examples.is_empty() {
+            page.heading("EXAMPLES");
+            usage.examples.iter().for_each(|example| page.say(example));
+        }
         page.heading("EXIT STATUS");
         let statuses = if usage.statuses.is_empty() { STATUSES } else { usage.statuses };
         statuses.iter().for_each(|(status, text)| page.entry(&status.to_string(), text));
@@ -68,9 +72,7 @@ impl Page {
 
     fn flags(&mut self, flags: &[Flag]) {
         for flag in flags {
-            let default = Some(flag.default).filter(|default| !default.is_empty());
-            let default = default.map(|default| format!(" (default {default})")).unwrap_or_default();
-            self.entry(&flag.spelling(), &format!("{}{default}", flag.help));
+            self.entry(&flag.spelling(), &flag.description());
         }
     }
 
@@ -78,12 +80,13 @@ impl Page {
     fn commands(&mut self, path: &str, usage: &Usage) {
         for command in usage.commands.iter().filter(|command| !command.is_older) {
             let path = format!("{path} {}", command.name);
-            if command.commands.is_empty() || !command.flags.is_empty() {
+            if command.commands.is_empty() || command.flags.iter().any(|flag| *flag != Flag::HELP) {
                 self.blocks.push(Block::Command(synopsis(&path, command)));
                 self.say(command.about);
                 command.notes.iter().for_each(|note| self.say(note));
                 self.arguments(command);
                 self.flags(&command.flags);
+                command.examples.iter().for_each(|example| self.entry("Example:", example));
             }
             self.commands(&path, command);
         }
@@ -127,21 +130,8 @@ impl Page {
     }
 }
 
-/// Names and what they mean, side by side, as `--help` has them.
-pub fn rows<'a>(rows: impl IntoIterator<Item = (String, &'a str)>) -> String {
-    let rows: Vec<_> = rows.into_iter().collect();
-    let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    let mut text = String::new();
-    for (name, meaning) in rows {
-        let mut lines = String::new();
-        wrap(&mut lines, width + 4, meaning);
-        text += &format!("  {name:width$}  {}\n", lines.trim());
-    }
-    text
-}
-
 /// Adds words in lines that begin behind so many blanks.
-fn wrap(text: &mut String, indent: usize, words: &str) {
+pub(super) fn wrap(text: &mut String, indent: usize, words: &str) {
     let mut column = 0;
     for word in words.split(' ').filter(|word| !word.is_empty()) {
         let length = word.chars().count();
@@ -157,7 +147,7 @@ fn wrap(text: &mut String, indent: usize, words: &str) {
 }
 
 /// How a command is written.
-fn synopsis(path: &str, usage: &Usage) -> String {
+pub(super) fn synopsis(path: &str, usage: &Usage) -> String {
     let mut text = path.to_owned();
     if !usage.flags.is_empty() {
         text += " [FLAGS]";
@@ -172,7 +162,7 @@ fn synopsis(path: &str, usage: &Usage) -> String {
     text
 }
 
-fn plain(text: &str) -> String {
+pub(super) fn plain(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

@@ -106,3 +106,36 @@ fn arguments_are_read_as_people_write_them() {
     );
     assert_eq!(read("NAME [A=B]... C"), [("NAME", false, false), ("A=B", true, true), ("C", false, false)]);
 }
+
+#[test]
+fn help_version_and_aliases_are_recognized_only_where_they_are_not_values() {
+    let usage = Usage { aliases: &[("launch", "start")], ..unitctl() };
+    let help = |line| Request::Help(usage.help(&words(line)));
+    let run = |line| Request::Run(words(line));
+    #[rustfmt::skip]
+    let cases = [
+        ("--help",                    help("")),
+        ("help start",                help("start")),
+        ("start a -h",                help("start")),
+        ("launch --help",             help("start")),
+        ("--version",                 Request::Version),
+        ("launch launch",             run("start launch")),
+        ("--endpoint launch launch",  run("--endpoint launch start")),
+        ("--endpoint --help start",   run("--endpoint --help start")),
+        ("start help",                run("start help")),
+        ("start -- --help",           run("start -- --help")),
+        ("strat --help",              run("strat --help")),
+    ];
+    for (line, want) in cases {
+        assert_eq!(usage.request(words(line)), want, "{line}");
+    }
+    assert!(!usage.help(&[]).contains("launch"));
+}
+
+#[test]
+fn an_example_is_shown_with_its_command_and_its_group() {
+    let example = "sudo unitctl --endpoint stop start web";
+    let usage = unitctl().with_examples(&[example]);
+    let shows = |line| usage.help(&words(line)).contains(&format!("\nExamples:\n  {example}\n"));
+    assert_eq!([shows(""), shows("start"), shows("stop")], [true, true, false]);
+}

@@ -272,21 +272,11 @@ fn listen_address(value: &str) -> Result<(), String> {
 pub fn gateway(args: &[String]) -> ExitCode {
     // Flags may stand before the word, as cobra takes them.
     let start = args.iter().position(|word| word == "start");
-    let rest = match (args.first().map(String::as_str), start) {
-        (_, Some(place)) => [&args[..place], &args[place + 1..]].concat(),
-        (Some("-h" | "--help" | "help"), None) => {
-            print!("{}", GATEWAY.help());
-            return ExitCode::SUCCESS;
-        }
-        (_, None) => {
-            eprintln!("etcd: usage: etcd gateway start [flags]");
-            return ExitCode::FAILURE;
-        }
+    let Some(place) = start else {
+        eprintln!("etcd: usage: etcd gateway start [flags]");
+        return ExitCode::FAILURE;
     };
-    if rest.iter().any(|word| matches!(word.as_str(), "-h" | "--help")) {
-        print!("{}", GATEWAY.help());
-        return ExitCode::SUCCESS;
-    }
+    let rest = [&args[..place], &args[place + 1..]].concat();
     let settings = match GATEWAY.settle_here(&rest, &[]) {
         Ok(settings) => settings,
         Err(error) => return proa_base::cli::fail("etcd gateway", &error),
@@ -409,6 +399,6 @@ mod tests {
         let refusal =
             |arg: &str| GATEWAY.settle(&[arg.to_owned()], &|_| None, &[], &[]).unwrap_err().to_string();
         assert_eq!(refusal("--endpoints=a"), "--endpoints: bad value \"a\": \"a\" is not HOST:PORT");
-        assert!(refusal("--listen-addr=x:1").contains("give an IP address and a port"));
+        assert!(refusal("--listen-addr=x:1").contains("expected an IP address and a port"));
     }
 }

@@ -57,11 +57,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn main(args: &[String]) -> ExitCode {
     // Flags may stand before the word, as cobra takes them.
     let start = args.iter().position(|word| word == "start");
-    let asks_help = args.iter().any(|word| matches!(word.as_str(), "-h" | "--help" | "help"));
-    if asks_help {
-        print!("{}", PROXY.help());
-        return ExitCode::SUCCESS;
-    }
     let Some(place) = start else {
         eprintln!("etcd: usage: etcd grpc-proxy start [flags]");
         return ExitCode::FAILURE;

@@ -1,7 +1,8 @@
 //! What programs take whose command lines `argh` parses, from the same types.
 
 use argh::{ArgsInfo, CommandInfoWithArgs, FlagInfo, FlagInfoKind, Optionality, PositionalInfo};
-use proa_base::usage::{Argument, Flag, Usage};
+
+use super::{Argument, Flag, Usage};
 
 /// What a program takes that is parsed as a `T`.
 pub fn of<T: ArgsInfo>(name: &'static str) -> Usage {
@@ -17,7 +18,7 @@ fn read(name: &'static str, info: &CommandInfoWithArgs) -> Usage {
     };
     Usage {
         arguments: info.positionals.iter().map(argument).collect(),
-        flags: info.flags.iter().map(flag).collect(),
+        flags: info.flags.iter().filter(|it| it.long != "--help").map(flag).chain([Flag::HELP]).collect(),
         commands: info.commands.iter().map(|command| read(command.name, &command.command)).collect(),
         ..Usage::new(name, info.description)
     }
