@@ -5,8 +5,8 @@ cd "$(dirname "$0")/.."
 
 binary=$1
 mib=$((1024 * 1024))
-most_binary=$((18 * mib))
-most_image=$((60 * mib))
+most_binary=$((24 * mib))
+most_image=$((85 * mib))
 
 check() { # name bytes limit
     echo "$1: $(awk -v b="$2" 'BEGIN { printf "%.1f", b / 1048576 }') MiB of at most $(($3 / mib)) MiB"

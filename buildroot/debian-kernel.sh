@@ -50,6 +50,8 @@ if [ ! -d "$out" ]; then
         done <"$work/wanted"
     done
     cp "$work/tree/boot/vmlinuz-$version" "$work/out/bzImage"
+    dpkg-deb --field "$work/$package"_*.deb >"$work/out/control"
+    cp "$work/tree/usr/share/doc/$package/copyright" "$work/out/copyright"
     mv "$work/out" "$out"
 fi
 echo "$out"

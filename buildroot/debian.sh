@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 
 list=$(buildroot/packages.sh)
 packages=$(sed 's/ /=/' "$list" | paste -sd ,)
-out=$cache_root/debian-$(content_key <"$list")
+out=$cache_root/debian-$(cat "$list" buildroot/debian.sh | content_key)
 
 # Whoever comes second waits for the first and finds the folder made.
 mkdir -p "$cache_root"
@@ -18,8 +18,16 @@ if [ ! -d "$out" ]; then
     . buildroot/apt.sh
     work=$(mktemp -d "$cache_root/debian-build.XXXXXX")
     trap 'rm -rf "$work"' EXIT
+    # The SBOM needs each package's control fields and files, which `extract` does not record.
+    # shellcheck disable=SC2016 # mmdebstrap passes the root as $1
+    record='set -e; for deb in "$1"/var/cache/apt/archives/*.deb; do
+        to=$1/var/lib/proa-packages/$(dpkg-deb --field "$deb" Package)
+        mkdir -p "$to"
+        dpkg-deb --field "$deb" >"$to/control"
+        dpkg-deb --fsys-tarfile "$deb" | tar --quoting-style=literal -t >"$to/files"
+    done'
     # `extract` runs no maintainer script: nothing needs a chroot.
-    image_suites | mmdebstrap --quiet --variant=extract --architectures=amd64 \
+    image_suites | mmdebstrap --quiet --variant=extract --architectures=amd64 --extract-hook="$record" \
         --aptopt='Acquire::Retries "3"' --include="$packages" trixie "$work/packages.tar" - >"$work/log" 2>&1 || {
         tail -n 20 "$work/log" >&2
         echo "debian: mmdebstrap could not fetch the packages of $list" >&2

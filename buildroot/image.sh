@@ -9,6 +9,7 @@
 #   proa.img.zst      the same, to download (zstd -d --long=28); not in build/first/
 #   release-info      what the slot holds: its version and root hash
 #   packages.list     the Debian packages in it, with their versions
+#   sbom.spdx.json    every file and component of the image, with licenses and sources
 #   root/             the tree that the slot was packed from, for variant.sh
 #
 # PROA_VERSION is the version that the system says it has, the workspace's unless
@@ -21,7 +22,7 @@
 set -euo pipefail
 umask 022
 [ $# -ge 1 ] || { echo "usage: image.sh BINARY [DIR]" >&2; exit 2; }
-[ -x "$1" ] || { echo "image: no program at $1; \`make build\` makes it" >&2; exit 1; }
+[ -x "$1" ] || { echo "image: no binary at $1; run \`make build\`" >&2; exit 1; }
 binary=$(realpath "$1")
 out=${2:+$(realpath -m "$2")}
 cd "$(dirname "$0")/.."
@@ -137,6 +138,8 @@ partition() {
         --slot-b $slot_b_start+$slot_size --state $state_start+$state_size "$work/disk"
 }
 
+sbom() { "$release_tool" sbom --root "$out/root" --debian "$debian" --kernel "$kernel" --version "$version" "$@"; }
+
 place() { dd if="$1" of="$work/disk" bs=1M seek="$2" conv=notrunc,sparse status=none; }
 
 . buildroot/cache.sh
@@ -150,11 +153,11 @@ key=$({
     cat "$binary" "$kernel/bzImage" "$keys/keys.json" "$keys/update-payload-key.pub.pem" "$release_tool"
     echo "$version"
     cat "$PROA_PACKAGES"
-    find buildroot/{image,rootfs,slot}.sh buildroot/{cmdline,files}.txt buildroot/{overlay,units} \
+    find LICENSE buildroot/{image,rootfs,slot}.sh buildroot/{cmdline,files}.txt buildroot/{overlay,units} \
         -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum
 } | content_key)
 complete=yes
-files=(vmlinuz initrd slot proa.img packages.list release-info root/usr/bin/proa)
+files=(vmlinuz initrd slot proa.img packages.list sbom.spdx.json release-info root/usr/bin/proa)
 [ $for_qemu = yes ] || files+=(proa.img.zst)
 for file in "${files[@]}"; do
     [ -f "$out/$file" ] || complete=no
@@ -176,7 +179,9 @@ place "$work/state" $state_start
 cp --sparse=always "$work/disk" "$out/root/usr/lib/proa/disk"
 partition --bootable
 make_initrd
+sbom --install-licenses
 make_slot
+sbom --created "$(git log -1 --format=%ct 2>/dev/null || echo "$SOURCE_DATE_EPOCH")" --output "$out/sbom.spdx.json"
 make_boot_program "$debian/usr/lib/systemd/boot/efi/linuxx64.efi.stub"
 make_esp
 # There is no room for two copies of Debian's kernel.

@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
 # Packs the image in build/ with the programs that use it, for computers without a checkout:
-# package.sh FOLDER, which has proa, proa-qemu and proa-release.
+# package.sh DIR, which has proa, proa-qemu and proa-release.
 #
 #   build/proa.deb       for Debian 12 and newer and for Ubuntu
 #   build/proa.tar.zst   the same tree; it runs from any folder
+#   build/SHA256SUMS     checksums of all files to publish
+#
+# DEBFULLNAME and DEBEMAIL name the maintainer of the Debian package.
 #
 # The tree, which the Debian package has at /usr/lib/proa:
 #
@@ -13,7 +16,7 @@
 #   lib/systemd/system/   units for an ordinary computer
 set -euo pipefail
 umask 022
-[ $# -eq 1 ] || { echo "usage: package.sh FOLDER" >&2; exit 2; }
+[ $# -eq 1 ] || { echo "usage: package.sh DIR" >&2; exit 2; }
 programs=$(realpath "$1")
 cd "$(dirname "$0")/.."
 . build/release-info
@@ -31,7 +34,10 @@ mkdir "$tree/share"
 mv "$work"/help/usr/share/* "$tree/share"
 install -Dm 644 -t "$tree/share/proa" build/{vmlinuz,initrd,proa.img.zst,packages.list} buildroot/demo/page.service
 install -Dm 644 -t "$tree/lib/systemd/system" buildroot/package/*.service
-install -Dm 644 -t "$tree/share/doc/proa" LICENSE
+install -Dm 644 -t "$tree/share/doc/proa" LICENSE SECURITY.md build/sbom.spdx.json
+# The package contains the image, and with it every component of the image.
+cp -r build/root/usr/share/licenses "$tree/share/proa/licenses"
+gzip -9n "$tree"/share/man/man1/*
 
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c proa |
     zstd -q -f -T0 -12 --long=27 -o build/proa.tar.zst.part
@@ -42,7 +48,15 @@ mv build/proa.tar.zst.part build/proa.tar.zst
 package=$work/deb
 mkdir -p "$package"/{DEBIAN,usr/bin,usr/lib/systemd,usr/share/doc/proa}
 mv "$tree/lib/systemd/system" "$package/usr/lib/systemd/system"
-mv "$tree/share/doc/proa/LICENSE" "$package/usr/share/doc/proa/copyright"
+doc=$package/usr/share/doc/proa
+mv "$tree"/share/doc/proa/{SECURITY.md,sbom.spdx.json} "$doc"
+install -m 644 -t "$doc" buildroot/package/copyright
+install -Dm 644 buildroot/package/lintian-overrides "$package/usr/share/lintian/overrides/proa"
+# To dpkg, ~ comes before the end, as the - of a pre-release does in versions.
+version=${VERSION/-/\~}
+maintainer="${DEBFULLNAME:-The Proa project} <${DEBEMAIL:-maintainers@proa.invalid}>"
+printf 'proa (%s) unstable; urgency=medium\n\n  * Built from %s.\n\n -- %s  %s\n' "$version" \
+    "$("$programs/proa" --version)" "$maintainer" "$(date -uRd "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$doc/changelog.gz"
 rm -r "$tree/lib" "$tree/share/doc"
 mv "$tree" "$package/usr/lib/proa"
 for program in "$package"/usr/lib/proa/bin/*; do
@@ -57,14 +71,17 @@ done
         -exec cp --parents -t ../.. {} \; -delete
     find share -type d -empty -delete
 )
-install -m 755 -t "$package/DEBIAN" buildroot/package/{postinst,prerm}
+install -m 755 -t "$package/DEBIAN" buildroot/package/{postinst,postrm,prerm}
 install -m 644 -t "$package/DEBIAN" buildroot/package/triggers
-# To dpkg, ~ comes before the end, as the - of a pre-release does in versions.
-sed -e "s/@VERSION@/${VERSION/-/\~}/" -e "s/@SIZE@/$(du -sk --apparent-size "$package" | cut -f 1)/" \
-    buildroot/package/control >"$package/DEBIAN/control"
+control=$(<buildroot/package/control)
+control=${control/@VERSION@/"$version"}
+control=${control/@MAINTAINER@/"$maintainer"}
+echo "${control/@SIZE@/$(du -sk --apparent-size "$package" | cut -f 1)}" >"$package/DEBIAN/control"
+(cd "$package" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 # Most of it is packed already.
 dpkg-deb --root-owner-group -Zzstd -z12 --build "$package" "$work/proa.deb" >/dev/null
 mv "$work/proa.deb" build/proa.deb
+(cd build && sha256sum proa.deb proa.tar.zst proa.img.zst vmlinuz initrd sbom.spdx.json >SHA256SUMS)
 
 for file in build/proa.deb build/proa.tar.zst; do
     echo "package: $PWD/$file, $(($(stat -c %s "$file") >> 20)) MiB"

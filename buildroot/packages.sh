@@ -14,7 +14,7 @@ wanted=${PROA_PACKAGES:-}
 if [ -n "$wanted" ] && [ "$wanted" != last ]; then
     [ -s "$PROA_PACKAGES" ] || fail "PROA_PACKAGES=$PROA_PACKAGES: no such list"
     bad=$(grep -vE '^[a-z0-9][a-z0-9.+-]+ [0-9A-Za-z.+~:-]+$' "$PROA_PACKAGES" | head -n 1) &&
-        fail "$PROA_PACKAGES has the line «$bad»; give a package and its version"
+        fail "$PROA_PACKAGES has the invalid line '$bad'; expected a package name and a version"
     realpath "$PROA_PACKAGES"
     exit
 fi
@@ -40,8 +40,8 @@ if [ ! -s "$list" ]; then
         [ -s "$work/list" ] || fail "apt named no packages"
         mv "$work/list" "$list"
     else
-        [ -n "$last" ] || { tail -n 15 "$work/log" >&2; fail "no answer from $debian"; }
-        echo "packages: no answer from $debian; the image gets the packages of ${last: -10}" >&2
+        [ -n "$last" ] || { tail -n 15 "$work/log" >&2; fail "cannot reach $debian"; }
+        echo "packages: cannot reach $debian; using the package list of ${last: -10}" >&2
         list=$last
     fi
 fi

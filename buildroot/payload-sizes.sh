@@ -15,7 +15,7 @@ cd "$(dirname "$0")/.."
 . buildroot/cache.sh
 . buildroot/release-tool.sh
 
-most_whole=$((60 << 20))
+most_whole=$((85 << 20))
 # In per cent of the whole payload.
 most_difference=15
 

@@ -88,7 +88,7 @@ report() {
     local next=60
     # Short sleeps, for the last one outlives this.
     until [ $SECONDS -ge 3 ]; do sleep 1; done
-    echo "== making: $1"
+    echo "== building: $1"
     while sleep 1 && kill -0 $$; do
         if [ $SECONDS -ge $next ]; then
             say_how_far "$1"

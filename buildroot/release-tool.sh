@@ -1,6 +1,6 @@
 # Sourced by what makes or signs releases: the tool that does it, and the keys.
 release_tool=${PROA_RELEASE:-$PWD/target/x86_64-unknown-linux-gnu/release/proa-release}
-[ -x "$release_tool" ] || { echo "no program at $release_tool; \`make build\` makes it" >&2; exit 1; }
+[ -x "$release_tool" ] || { echo "no binary at $release_tool; run \`make build\`" >&2; exit 1; }
 
 # The folder of the keys that releases are signed with, made when there is none.
 # Who publishes keeps them elsewhere and safe: a machine takes only what is signed

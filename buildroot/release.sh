@@ -45,11 +45,11 @@ mkdir -p "$dir"
 # What is published must not change under its name.
 if [ -f "$dir/release.json" ]; then
     cmp -s build/slot "$dir/slot" ||
-        { echo "release: $dir holds another $VERSION already; give another PROA_VERSION" >&2; exit 1; }
+        { echo "release: $dir already contains a different build of $VERSION; set a new PROA_VERSION" >&2; exit 1; }
 fi
 cp build/slot "$dir/slot"
 
-echo "== making the payloads of $VERSION"
+echo "== creating the payloads of $VERSION"
 "$release_tool" payload --new "$dir/slot" --rsa-key "$keys/payload-key.pem" -o "$dir/proa-$VERSION.payload"
 signed=(--payload "$dir/proa-$VERSION.payload")
 while read -r old; do

@@ -16,7 +16,7 @@ fail() { echo "slot: $*" >&2; exit 1; }
 
 # As the machines' updater reads it: numbers with dots, then perhaps -pre or +build.
 [[ $version =~ ^[0-9]+(\.[0-9]+){0,3}(-[0-9A-Za-z.-]+)?(\+[0-9A-Za-z.-]+)?$ ]] ||
-    fail "bad version '$version': give it like 1.2.3 or 1.2.3-rc1"
+    fail "bad version '$version': expected a form such as 1.2.3 or 1.2.3-rc1"
 
 # The size of a slot partition, set in image.sh.
 most_bytes=$((${PROA_SLOT_MIB:-192} << 20))

@@ -9,7 +9,7 @@ umask 022
 version=$1 out=$(realpath -m "$2") hook=${3:+$(realpath "$3")}
 cd "$(dirname "$0")/.."
 root=${PROA_ROOT:-build/root}
-[ -d "$root" ] || { echo "variant: no tree at $root; \`make image\` makes it" >&2; exit 1; }
+[ -d "$root" ] || { echo "variant: no tree at $root; run \`make image\`" >&2; exit 1; }
 mkdir -p "$(dirname "$out")"
 work=$(mktemp -d "$(dirname "$out")/variant.XXXXXX")
 trap 'rm -rf "$work"' EXIT

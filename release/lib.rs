@@ -12,5 +12,6 @@ pub mod keys;
 mod matches;
 pub mod metadata;
 pub mod payload;
+pub mod sbom;
 pub mod seal;
 mod spans;

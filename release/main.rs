@@ -1,10 +1,11 @@
 //! `proa-release`: makes releases, on the machine that publishes them.
 
-use argh::FromArgs;
+use argh::{ArgsInfo, FromArgs};
+use proa_base::cli;
 use proa_release::{
     disk,
     error::{Error, file},
-    inspect, key_folder, keys, metadata, payload, seal,
+    inspect, key_folder, keys, metadata, payload, sbom, seal,
 };
 use proa_update_model::version::Version;
 use ring::signature::Ed25519KeyPair;
@@ -18,14 +19,26 @@ use std::{
 /// Lower than any release.
 const ANY_VERSION: &str = "0";
 
-/// Makes releases of the system: slots, payloads, signed metadata.
-#[derive(FromArgs)]
+const EXAMPLES: &[&str] = &[
+    "proa-release disk --boot 1+64 --slot-a 65+192 --slot-b 257+192 --state 449+512 proa.img",
+    "proa-release inspect release.json",
+    "proa-release keygen keys",
+    "proa-release metadata --app ID --version 1.1.0 --slot slot --payload full --key keys/release.pk8 -o release.json",
+    "proa-release payload --new slot --rsa-key keys/payload-key.pem -o full",
+    "proa-release renew keys",
+    "proa-release rotate --trusted keys.json --key old.pk8 --new-key new.pk8 --key-set next.json -o signed.json",
+    "proa-release sbom --root build/root --debian DIR --kernel DIR --version 1.1.0 -o sbom.spdx.json",
+    "proa-release seal --version 1.1.0 slot",
+];
+
+/// Build and sign OS releases.
+#[derive(FromArgs, ArgsInfo)]
 struct Arguments {
     #[argh(subcommand)]
     command: Command,
 }
 
-#[derive(FromArgs)]
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum Command {
     Disk(Disk),
@@ -35,162 +48,199 @@ enum Command {
     Payload(Payload),
     Renew(Renew),
     Rotate(Rotate),
+    Sbom(Sbom),
     Seal(Seal),
 }
 
-/// Writes the partition table of an image; each part is given as START+LENGTH in MiB.
-#[derive(FromArgs)]
+/// Write the partition table of a disk image. Specify each partition as START+LENGTH in MiB.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "disk")]
 struct Disk {
-    /// the disk, a file that is as long as it is to be
+    /// the disk image, which must already have its final size
     #[argh(positional)]
     path: PathBuf,
-    /// what firmware starts
+    /// the boot partition
     #[argh(option)]
     boot: disk::Extent,
-    /// the slot with the system
+    /// the slot that contains the system
     #[argh(option)]
     slot_a: disk::Extent,
-    /// the slot that the first update goes to
+    /// the slot that receives the first update
     #[argh(option)]
     slot_b: disk::Extent,
-    /// what becomes /var
+    /// the state partition, mounted at /var
     #[argh(option)]
     state: disk::Extent,
-    /// the system is there: it may start
+    /// mark slot A as bootable
     #[argh(switch)]
     bootable: bool,
 }
 
-/// Makes a folder of new keys: what signs releases, and what goes into the image.
-#[derive(FromArgs)]
+/// Generate signing keys, and the public keys that go into the image.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "keygen")]
 struct Keygen {
-    /// the folder
+    /// the key directory
     #[argh(positional)]
     path: PathBuf,
-    /// make another release key alone, as this file, for rotate
+    /// generate only a release key, as the file PATH, for use with rotate
     #[argh(switch)]
     release_key_only: bool,
 }
 
-/// Puts the hash tree behind a squashfs and prints the root hash.
-#[derive(FromArgs)]
+/// Append the dm-verity hash tree to a squashfs and print the root hash.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "seal")]
 struct Seal {
-    /// the squashfs; it becomes what a slot partition holds
+    /// the squashfs file, which becomes a slot image
     #[argh(positional)]
     slot: PathBuf,
-    /// the version of the system in it
+    /// version of the system in the slot
     #[argh(option)]
     version: Version,
 }
 
-/// Signs what is said about a release.
-#[derive(FromArgs)]
+/// Create and sign a release's metadata.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "metadata")]
 struct Metadata {
-    /// the application's id, in braces
+    /// Omaha application ID, in braces
     #[argh(option)]
     app: String,
-    /// the version
+    /// version of the release
     #[argh(option)]
     version: Version,
-    /// the sealed slot
+    /// the sealed slot image
     #[argh(option)]
     slot: PathBuf,
-    /// a payload; each --from belongs to the --payload that is a difference, in order
+    /// a payload; repeat it for each one, and pass one --from for each delta, in the same order
     #[argh(option)]
     payload: Vec<PathBuf>,
-    /// the release.json of the release that a difference starts from
+    /// release.json of the base release of a delta
     #[argh(option)]
     from: Vec<PathBuf>,
-    /// the lowest version that may install it (0)
+    /// oldest version that may install this release (default 0)
     #[argh(option, default = "ANY_VERSION.parse().expect(\"a version\")")]
     minimum: Version,
-    /// days until it is not installed any more (365)
+    /// days until the release expires (default 365)
     #[argh(option, default = "365")]
     expires_days: u64,
-    /// a private key that signs it; as often as the key set demands
+    /// private signing key; repeat it to meet the key set's threshold
     #[argh(option)]
     key: Vec<PathBuf>,
-    /// the key set that machines have, for they must take the release (keys.json beside
+    /// key set that the machines trust, against which the release is verified (default: keys.json next to
     /// the first --key)
     #[argh(option)]
     trusted: Option<PathBuf>,
-    /// a key set made by rotate, from the oldest on
+    /// a signed key set from rotate; repeat it for each one, oldest first
     #[argh(option)]
     keys: Vec<PathBuf>,
-    /// the file to write
+    /// output file
     #[argh(option, short = 'o')]
     output: PathBuf,
 }
 
-/// Makes the payload that takes a machine to a slot: all of it, or the difference.
-#[derive(FromArgs)]
+/// Create a full or delta update payload.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "payload")]
 struct Payload {
-    /// the slot to get to
+    /// slot image of the new release
     #[argh(option)]
     new: PathBuf,
-    /// the slot that the machine has; without it the payload is all of the new one
+    /// slot image of the base release; omit it for a full payload
     #[argh(option)]
     old: Option<PathBuf>,
-    /// the RSA key that signs it
+    /// RSA key that signs the payload
     #[argh(option)]
     rsa_key: PathBuf,
-    /// how hard to compress, 1 to 19 (19); 3 takes a tenth of the time, for tests
+    /// compression level from 1 to 19 (default 19); level 3 is ten times faster, for tests
     #[argh(option, default = "payload::LEVEL")]
     level: i32,
-    /// the file to write
+    /// output file
     #[argh(option, short = 'o')]
     output: PathBuf,
 }
 
-/// Replaces the release key in a folder of keys. Machines follow by the next release.
-#[derive(FromArgs)]
+/// Rotate the release key in a key directory. Machines receive the new key with the next release.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "renew")]
 struct Renew {
-    /// the folder
+    /// the key directory
     #[argh(positional)]
     path: PathBuf,
 }
 
-/// Makes the key set that follows another, signed with keys of both: for sets of several keys.
-#[derive(FromArgs)]
+/// Create the successor of a key set that has several keys. Keys of both sets sign it.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "rotate")]
 struct Rotate {
-    /// the key set that machines have
+    /// key set that the machines trust
     #[argh(option)]
     trusted: PathBuf,
-    /// a private key of that set; as often as it demands
+    /// private key of the trusted set; repeat it to meet the threshold
     #[argh(option)]
     key: Vec<PathBuf>,
-    /// a private key of the new set, one that stays as well
+    /// private key of the new set; repeat it for each key, including those that are kept
     #[argh(option)]
     new_key: Vec<PathBuf>,
-    /// how many keys of the new set have to sign (1)
+    /// number of signatures that the new set requires (default 1)
     #[argh(option, default = "1")]
     threshold: usize,
-    /// where to write the new set for new images
+    /// output file for the new set, to be included in new images
     #[argh(option)]
     key_set: PathBuf,
-    /// where to write the signed set, which releases bring along
+    /// output file for the signed set, to be included in releases
     #[argh(option, short = 'o')]
     output: PathBuf,
 }
 
-/// Says what a slot, a payload, a release.json or a key set holds.
-#[derive(FromArgs)]
+/// Generate the SBOM of an image, or install its license texts. The image build runs this in the repository.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "sbom")]
+struct Sbom {
+    /// the image's root file system
+    #[argh(option)]
+    root: PathBuf,
+    /// directory of the unpacked Debian packages
+    #[argh(option)]
+    debian: PathBuf,
+    /// directory of the kernel
+    #[argh(option)]
+    kernel: PathBuf,
+    /// version of the image
+    #[argh(option)]
+    version: String,
+    /// copy the license texts to usr/share/licenses in the root file system
+    #[argh(switch)]
+    install_licenses: bool,
+    /// creation time to record, in Unix seconds (default 0)
+    #[argh(option, default = "0")]
+    created: u64,
+    /// output file for the SBOM, in SPDX JSON format
+    #[argh(option, short = 'o')]
+    output: Option<PathBuf>,
+}
+
+/// Describe a slot image, a payload, a release.json or a key set.
+#[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "inspect")]
 struct Inspect {
-    /// the file
+    /// the file to describe
     #[argh(positional)]
     file: PathBuf,
 }
 
 fn main() -> ExitCode {
-    match run(argh::from_env::<Arguments>().command) {
+    proa_base::version::set_commit(option_env!("PROA_COMMIT"));
+    let usage = proa_base::usage::of::<Arguments>("proa-release").with_examples(EXAMPLES);
+    let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    let Some(words) = cli::intercept(&usage, words) else { return ExitCode::SUCCESS };
+    let arguments =
+        match Arguments::from_args(&[usage.name], &words.iter().map(String::as_str).collect::<Vec<_>>()) {
+            Ok(arguments) => arguments,
+            Err(exit) => return cli::early_exit(&usage, &words, &exit),
+        };
+    match run(arguments.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let mut line = error.to_string();
@@ -225,6 +275,7 @@ fn run(command: Command) -> Result<(), Error> {
             );
         }
         Command::Rotate(arguments) => rotate(&arguments)?,
+        Command::Sbom(arguments) => sbom(&arguments)?,
         Command::Seal(arguments) => println!("{}", seal::seal(&arguments.slot, &arguments.version)?),
     }
     Ok(())
@@ -274,6 +325,19 @@ fn rotate(arguments: &Rotate) -> Result<(), Error> {
     let (next, json) = metadata::rotate(&trusted, &old, &new, arguments.threshold)?;
     write(&arguments.output, json.as_bytes())?;
     write(&arguments.key_set, &next.render())
+}
+
+fn sbom(arguments: &Sbom) -> Result<(), Error> {
+    let Sbom { root, debian, kernel, version, install_licenses, created, output } = arguments;
+    let build = sbom::Build { root, debian, kernel, version };
+    if *install_licenses {
+        build.install_licenses()?;
+    }
+    match output {
+        Some(path) => write(path, build.sbom(*created)?.as_bytes()),
+        None if *install_licenses => Ok(()),
+        None => Err(Error::Argument("specify --output or --install-licenses".to_owned())),
+    }
 }
 
 fn release_keys(paths: &[PathBuf]) -> Result<Vec<Ed25519KeyPair>, Error> {
