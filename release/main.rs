@@ -104,7 +104,7 @@ struct Seal {
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "metadata")]
 struct Metadata {
-    /// Omaha application ID, in braces
+    /// application ID, in braces
     #[argh(option)]
     app: String,
     /// version of the release

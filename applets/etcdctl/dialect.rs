@@ -87,11 +87,6 @@ fn is_service(groups: &str) -> bool {
     groups.split(['/', '\n']).any(|name| name.ends_with(".service") && !is_persons(name))
 }
 
-/// The commands that version 2 alone has.
-fn older_words() -> impl Iterator<Item = &'static str> {
-    v2::first_words().filter(|word| is_older_word(word))
-}
-
 fn is_older_word(word: &str) -> bool {
     !COMMANDS.iter().any(|command| command.words[0] == word)
 }

@@ -18,7 +18,7 @@ pub struct Omahactl {
     /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)
     #[argh(option)]
     pub identity: Option<String>,
-    /// Omaha application ID (default: $OMAHACTL_APP or Proa's ID)
+    /// application ID (default: $OMAHACTL_APP or Proa's ID)
     #[argh(option)]
     pub app: Option<String>,
     /// print the version

@@ -3,10 +3,7 @@
 mod complete;
 mod install;
 
-use std::{
-    env,
-    process::{self, ExitCode},
-};
+use std::process::{self, ExitCode};
 
 use proa_base::{
     cli,

@@ -89,6 +89,66 @@ fn each_flag_of_help_is_described_and_completed_and_no_other() {
 }
 
 #[test]
+fn every_name_prints_help_and_its_version() {
+    for name in proa_applets::APPLETS.iter().map(|applet| applet.name).chain(["proa"]) {
+        let help = run(&[name, "--help"], &[]);
+        let page = text(&help.stdout);
+        assert!(help.status.success(), "{name}: {}", text(&help.stderr));
+        assert!(
+            page.contains(&format!("\n\nUsage: {name} "))
+                && page.contains("\nExamples:\n") != (name == "init"),
+            "{page}"
+        );
+        let version = run(&[name, "--version"], &[]);
+        assert!(version.status.success(), "{name}: {}", text(&version.stderr));
+        assert!(
+            text(&version.stdout).contains(&proa_base::version::full()),
+            "{name}: {}",
+            text(&version.stdout)
+        );
+    }
+}
+
+#[test]
+fn each_of_proas_own_commands_has_an_example_with_its_own_flags() {
+    let is_upstream = |name: &str| ["docker", "etcdctl", "etcdutl", "init"].contains(&name);
+    for applet in proa_applets::APPLETS.iter().filter(|applet| !is_upstream(applet.name)) {
+        for (path, flags) in commands(&[], &(applet.usage)(), &BTreeSet::new()) {
+            let page = text(&run(&[&path[..], &["--help"]].concat(), &[]).stdout);
+            let (_, examples) =
+                page.split_once("\nExamples:\n").unwrap_or_else(|| panic!("{path:?}: {page}"));
+            if page.contains("\nCommands:\n") {
+                continue;
+            }
+            // Flags of the program stand before the command.
+            let example = examples.lines().next().unwrap().rsplit(path[path.len() - 1]).next().unwrap();
+            for flag in example.split(' ').filter_map(|word| word.strip_prefix("--")) {
+                assert!(flags.contains(flag.split('=').next().unwrap()), "{path:?} has no --{flag}");
+            }
+        }
+    }
+}
+
+#[test]
+fn former_command_names_work_and_are_hidden() {
+    #[rustfmt::skip]
+    let cases = [
+        ("proa-key",          "new",      "generate"),
+        ("proa-key",          "person",   "issue"),
+        ("proa-key",          "shut-out", "revoke"),
+        ("proa-key",          "use",      "set"),
+        ("slotctl",           "good",     "mark-good"),
+        ("omahactl instance", "forget",   "remove"),
+    ];
+    for (parent, former, current) in cases {
+        let help = |line: String| text(&run(&line.split(' ').collect::<Vec<_>>(), &[]).stdout);
+        assert!(help(format!("{parent} {former} --help")).contains(&format!("Usage: {parent} {current} ")));
+        assert!(!help(format!("{parent} --help")).contains(&format!("\n  {former} ")), "{former}");
+    }
+    assert_eq!(text(&run(&["proa-key", "new"], &[]).stdout).trim_end().replace('-', "").len(), 32);
+}
+
+#[test]
 fn each_flag_that_is_described_is_parsed() {
     let mut wrong = Vec::new();
     for applet in proa_applets::APPLETS {

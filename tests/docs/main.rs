@@ -4,7 +4,9 @@
 
 mod binary;
 mod help;
+mod licenses;
 mod manual;
 mod pages;
 mod setup;
+mod terms;
 mod tidy;

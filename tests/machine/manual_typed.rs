@@ -59,7 +59,7 @@ const STEPS: &[Step] = &[
     Given(OTHER_ETCD),
     Typed("docs/from-etcd.md", "etcd.original", &[]),
     Given(IS_TAKEN_OVER),
-    Given("systemctl stop etcd; cp /var/lib/etcd/member/snap/db db"),
+    Given("systemctl stop etcd; cp /var/lib/etcd/member.before-proa/snap/db db"),
     Typed("docs/from-etcd.md", "--skip-hash-check", &[]),
     Given("ls /var/lib/proa-etcd/identity"),
     // It goes on, too.
@@ -68,11 +68,17 @@ const STEPS: &[Step] = &[
     Given(OWN_ETCD),
     Given(READY),
 
+    Typed("docs/getting-started.md", "list-machines", &[]),
+    Typed("docs/getting-started.md", "fleetctl start", &[]),
+    Typed("docs/getting-started.md", "fleetctl journal", &[]),
+    Typed("docs/getting-started.md", "etcdctl put", &[]),
+    Typed("docs/getting-started.md", "fleetctl destroy", &[]),
+
     Given(WEB_SERVER),
     Typed("docs/units.md", "docker run", &[]),
     Given(SERVES),
     Typed("docs/units.md", "hello.service", &[]),
-    Typed("docs/units.md", "fleetctl list-unit-files", &[]),
+    Typed("docs/troubleshooting.md", "fleetctl list-unit-files", &[]),
     Given("fleetctl destroy web.service"),
     Typed("docs/units.md", "web.container", &[]),
     Given(SERVES),
@@ -91,10 +97,10 @@ const STEPS: &[Step] = &[
     Given("proa-key ca > ca.pem"),
     Typed("docs/security.md", "--cacert ca.pem", &[]),
 
-    Typed("docs/repair.md", "snapshot save", &[]),
-    Typed("docs/repair.md", "stop locksmithd", &[]),
+    Typed("docs/recovery.md", "snapshot save", &[]),
+    Typed("docs/recovery.md", "stop locksmithd", &[]),
     Given("until etcdctl get greeting | grep hello; do sleep 1; done"),
-    Typed("docs/repair.md", "df -h", &[]),
+    Typed("docs/troubleshooting.md", "df -h", &[]),
     // Who types them is asked for the passwords.
     Typed("docs/security.md", "etcdctl user add root", &[("add root\n", "add root:secret\n"), ("add anna\n", "add anna:secret\n")]),
     Given("etcdctl --user root:secret auth disable; proa-key generate > new"),
@@ -102,16 +108,17 @@ const STEPS: &[Step] = &[
     Given(READY),
     // Of three machines that restore a snapshot, two never come.
     Given("systemctl stop locksmithd fleetd etcd; rm -r /var/lib/etcd"),
-    Typed("docs/repair.md", "--name m1", &[]),
+    Typed("docs/recovery.md", "--name m1", &[]),
     // Ctrl-C.
-    Typed("docs/repair.md", "--force-new-cluster", &[("etcd --force-new-cluster", "timeout -s INT 15 etcd --force-new-cluster || true")]),
+    Typed("docs/recovery.md", "--force-new-cluster", &[("etcd --force-new-cluster", "timeout -s INT 15 etcd --force-new-cluster || true")]),
     Given("until etcdctl get greeting | grep hello; do sleep 1; done"),
-    Typed("docs/repair.md", "stop etcd\nmv", &[]),
+    Typed("docs/recovery.md", "stop etcd\nmv", &[]),
     Given(READY),
     Typed("docs/networks.md", "hwclock", &[]),
-    Typed("docs/repair.md", "slotctl --disk", &[("/dev/nvme0n1", "/dev/vda")]),
+    Typed("docs/troubleshooting.md", "slotctl --disk", &[("/dev/nvme0n1", "/dev/vda")]),
 
     By("README.md",         "make run",               "tests/package/readme.sh",   "README.md"),
+    By("docs/getting-started.md", "make run",         "tests/package/readme.sh",   "README.md"),
     By("docs/install.md",   "dd if=",                 "tests/machine/install.rs",          "\"dd if=\""),
     By("docs/install.md",   "proa-install --cmdline", "tests/machine/install.rs",          "\"proa-install --cmdline\""),
     By("docs/install.md",   "/mnt/cmdline.txt",       "tests/machine/install.rs",          "\"/mnt/cmdline.txt\""),

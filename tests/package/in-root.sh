@@ -60,5 +60,17 @@ dpkg --install /root/proa.deb
 dpkg --remove other
 [ "$(readlink /usr/bin/etcdctl)" = ../lib/proa/bin/etcdctl ]
 
-dpkg --remove proa
+# There is no systemd in this root, so a script records what the package requests of it.
+mkdir -p /run/systemd/system /etc/systemd/system/multi-user.target.wants
+rm -f /usr/sbin/policy-rc.d
+printf '#!/bin/sh\necho "$*" >>/tmp/systemctl.log\n' >/usr/bin/systemctl
+chmod 755 /usr/bin/systemctl
+ln -s /usr/lib/systemd/system/proa-etcd.service /etc/systemd/system/multi-user.target.wants/
+dpkg --install /root/proa.deb
+grep 'try-restart proa-etcd.service proa-omahad.service' /tmp/systemctl.log
+[ -z "$(grep stop /tmp/systemctl.log)" ]
+
+dpkg --purge proa
+grep 'stop proa-etcd.service proa-omahad.service' /tmp/systemctl.log
+[ -z "$(find /etc/systemd -name 'proa-*')" ]
 [ -z "$(find /usr/bin /usr/lib -lname '*proa*')" ]

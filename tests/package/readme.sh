@@ -8,9 +8,6 @@ cd "$(dirname "$0")/../.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'tail -n 50 "$work"/{shown,machines,units,value} >&2' ERR
-for target in run package; do
-    grep "^make $target " README.md >"$work/$target"
-done
+grep "^make run " README.md >"$work/run"
 cluster "$work/run" "$work"
-bash -e "$work/package"
 echo "== the README's commands can be typed"

@@ -3,7 +3,8 @@
 use std::{fs, path::Path};
 
 /// Pages that are not in `docs/`.
-const OTHERS: [&str; 4] = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "tests/clients/README.md"];
+const OTHERS: [&str; 5] =
+    ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md", "tests/clients/README.md"];
 
 /// What a block of code may be: commands, a unit or another file, what a terminal shows.
 const KINDS: [&str; 3] = ["sh", "ini", "text"];
@@ -39,6 +40,7 @@ pub fn script(path: &str, words: &str, others: &[(&str, &str)]) -> String {
 pub fn pages() -> Vec<Page> {
     let docs = fs::read_dir("docs").expect("the folder docs").flatten();
     let mut paths: Vec<String> = docs.map(|entry| entry.path().display().to_string()).collect();
+    paths.retain(|path| path.ends_with(".md"));
     paths.sort();
     OTHERS.map(str::to_owned).into_iter().chain(paths).map(|path| Page::read(&path)).collect()
 }

@@ -11,7 +11,7 @@ use proa_base::{
 /// The page with all settings.
 pub const PAGE: &str = "docs/settings.md";
 /// What stands before the tables there.
-pub const MARK: &str = "<!-- From here on the page is made of the tables in the code. -->\n";
+pub const MARK: &str = "<!-- The rest of this page is generated from the code. -->\n";
 
 /// Whose words of the kernel command line are ours, each with a heading.
 const PROGRAMS: [(&str, &Program); 6] = [
@@ -62,11 +62,11 @@ pub fn tables() -> String {
     let mut text = String::new();
     for (heading, program) in PROGRAMS {
         let Program { cmdline, env, .. } = program;
-        let _ = write!(text, "\n## {heading}\n\n`{cmdline}.NAME=` on the kernel command line");
+        let _ = write!(text, "\n## {heading}\n\nSet these as `{cmdline}.NAME=` on the kernel command line");
         if *cmdline != MACHINE.cmdline {
-            let _ = write!(text, ", `{env}_NAME` in the environment");
+            let _ = write!(text, ", or as `{env}_NAME` in the environment");
         }
-        text += ".\n\n| name | default | meaning |\n|---|---|---|\n";
+        text += ".\n\n| Name | Default | Description |\n|---|---|---|\n";
         let (unused, used): (Vec<&Setting>, Vec<&Setting>) =
             program.settings.iter().partition(|setting| setting.without_effect().is_some());
         for setting in used {
@@ -74,7 +74,7 @@ pub fn tables() -> String {
             let _ = writeln!(text, "| `{}` | {default} | {} |", setting.name, cell(setting.help));
         }
         if !unused.is_empty() {
-            text += "\nThese are taken as well, and change nothing:\n\n| name | why |\n|---|---|\n";
+            text += "\nThese settings are accepted for compatibility and ignored:\n\n| Name | Reason |\n|---|---|\n";
         }
         for setting in unused {
             let why = setting.without_effect().unwrap_or_default();

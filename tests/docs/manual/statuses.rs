@@ -5,7 +5,7 @@ pub const PAGE: &str = "docs/commands.md";
 
 /// Those of the commands that have more than two, as Markdown.
 pub fn table() -> String {
-    let mut text = "\n| command | status | meaning |\n|---|---|---|\n".to_owned();
+    let mut text = "\n| Command | Status | Meaning |\n|---|---|---|\n".to_owned();
     let usages = proa_applets::APPLETS.iter().map(|applet| (applet.usage)());
     for usage in std::iter::once(proa_applets::usage()).chain(usages) {
         for (status, meaning) in usage.statuses {

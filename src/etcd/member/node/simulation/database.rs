@@ -15,11 +15,14 @@ use crate::database::{CopiedFile, DatabaseError, Flushed, Size, Staged, Storage,
 use crate::lock;
 use crate::node::meta::POSITION;
 
+/// The number of a write, and the value or `None` for a deletion.
+type Version = (u64, Option<Vec<u8>>);
+
 /// Every value that each key has had, so that a snapshot costs no copy.
 #[derive(Default)]
 struct Versions {
-    /// For each key, oldest first: the number of a write, and the value or `None` for a deletion.
-    values: BTreeMap<Vec<u8>, Vec<(u64, Option<Vec<u8>>)>>,
+    /// For each key, oldest first.
+    values: BTreeMap<Vec<u8>, Vec<Version>>,
     last_write: u64,
 }
 
