@@ -9,6 +9,7 @@ use proa_etcd_api::command::{Command, command::Op, v2_write::Kind};
 use proa_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proa_etcd_api::etcdserverpb::request_op::Request;
 use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use proa_etcd_api::v2::path::KEYS;
 use std::collections::BTreeSet;
 
 /// The longest time to live a lease may have: about 285 years, as in etcd.
@@ -130,7 +131,7 @@ pub fn is_essential(op: &Op, prefixes: &[String]) -> bool {
         Op::LeaseGrant(_) => true,
         Op::Put(request) => is_below(&request.key),
         Op::Txn(request) => puts_only(request, &is_below),
-        Op::V2Write(request) => is_below(request.path.as_ref()),
+        Op::V2Write(request) => request.path.strip_prefix(KEYS).is_some_and(is_below),
         Op::DeleteRange(_)
         | Op::Compaction(_)
         | Op::LeaseRevoke(_)

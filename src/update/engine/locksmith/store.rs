@@ -185,18 +185,22 @@ impl Store {
     /// the next member only when the one before was not reached.
     async fn keys(&self, method: Method, path: &str, body: String) -> Result<Result<Node, KeysError>, Error> {
         let mut last = Error::Keys("no endpoint is configured".to_owned());
+        let mut has_response = false;
         for place in &self.places {
             let form = "application/x-www-form-urlencoded";
             match ask(place, method.clone(), path, form, body.clone()).await {
                 Ok(answer) => match understand(&answer) {
                     Some(understood) => return Ok(understood),
-                    None => last = Error::Keys(tell(&answer)),
+                    None => (last, has_response) = (Error::Keys(tell(&answer)), true),
                 },
                 Err(error) => {
                     // Nobody listens, or there is no such socket.
                     let is_unsent =
                         matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound);
-                    last = Error::Keys(error.to_string());
+                    // A member's error says more than an endpoint that is down.
+                    if !(has_response && is_unsent) {
+                        last = Error::Keys(error.to_string());
+                    }
                     if method != Method::GET && !is_unsent {
                         break;
                     }
