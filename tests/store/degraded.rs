@@ -170,8 +170,12 @@ fn assert_degraded(member: &Member, other: &Member, cause: &str, text: &str) {
 pub fn inject(pid: u32, thread: Option<&str>, calls: &str, fault: &str) -> Process {
     let read = |task: &Path, file| fs::read_to_string(task.join(file)).unwrap_or_default();
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|task| task.unwrap().path());
-    let tasks: Vec<PathBuf> =
+    let mut tasks: Vec<PathBuf> =
         tasks.filter(|task| thread.is_none_or(|name| read(task, "comm").trim() == name)).collect();
+    if thread.is_some() {
+        // A thread inherits the name of the one that started it. The original is listed first.
+        tasks.truncate(1);
+    }
     let mut strace = Command::new("strace");
     strace.args([
         "-qq",

@@ -48,6 +48,8 @@ pub struct Pair {
     compactions: BTreeSet<i64>,
     /// Whether a watcher that starts in the past may still be behind.
     behind: bool,
+    /// The highest start revision of any watcher.
+    latest_start: i64,
     /// Whether the sentinel is watched on the streams that are open.
     has_sentinel: bool,
     next_sentinel: i64,
@@ -73,6 +75,7 @@ impl Pair {
             known: Known { revision: 1, ..Known::default() },
             compactions: BTreeSet::new(),
             behind: false,
+            latest_start: 0,
             has_sentinel: false,
             next_sentinel: SENTINEL_WATCH,
             waits: VecDeque::new(),
@@ -191,7 +194,11 @@ impl Pair {
         self.tally.watch(op);
         let name = render(op);
         match op.settled(self.known) {
-            Op::Watch(create) => {
+            Op::Watch(mut create) => {
+                // Like etcd 3.5.22 and unlike the oracle, Proa reports no progress before the start of
+                // a watch. So each start must be near enough for `catch_up` to reach it.
+                create.start_revision = create.start_revision.min(self.known.revision + 3);
+                self.latest_start = self.latest_start.max(create.start_revision);
                 self.behind |= create.start_revision != 0;
                 let created = |said: &Said| matches!(said, Said::Created { .. });
                 self.say(&name, RequestUnion::CreateRequest(create), created).await
@@ -276,7 +283,9 @@ impl Pair {
         }
         let put = Op::Put(PutRequest { key: SENTINEL.into(), ..PutRequest::default() });
         let before = self.known.revision;
-        Box::pin(self.ask(&[put])).await?;
+        for _ in 0..(self.latest_start - before).max(1) {
+            Box::pin(self.ask(std::slice::from_ref(&put))).await?;
+        }
         let revision = self.known.revision;
         if revision == before {
             // There is an alarm; a stream that was cut down may end with it.
