@@ -1,21 +1,20 @@
 # Names, not logic: what a word means is in buildroot/, qemu/ and tests/.
 #
-#   make run               boot a cluster of three machines and run a unit on it
+#   make run               boot a cluster of three virtual machines and run a unit on it
 #   make run UNIT=my.service    the same with your own unit
-#   make quick             everyday check: lints, and the tests of the areas that you changed
-#   make test              everything that CI runs
-#   make prove             the long proofs: hundreds of kills, a million compared answers
-#                          (RELEASED=DIR: an earlier image with its keys, which is to take today's)
-#   make bench             speed beside Debian's etcd, on an idle machine
-#   make bench-store       the store's table alone (BENCH="--keys 1000 --only put": a part of it)
-#   make profile           where the store's processor time goes under load
-#   make image             build/proa.img and what boots it
-#   make package           build/proa.deb and build/proa.tar.zst, which need no checkout
-#   make units UNITS=DIR   run the unit files in DIR as they are, their images replaced by stand-ins
-#   make updates           good and bad updates of one machine and of three, power cuts
-#   make release           payloads of that image, signed; published when OMAHA_SERVER is set
-#   make delta OLD=binary  how much machines download for another binary
-#   make check             formatting, lints, documentation
+#   make quick             run the lints and the tests of the areas that you changed
+#   make test              run everything that CI runs
+#   make prove             run the long tests (RELEASED=DIR also upgrades an earlier image)
+#   make bench             benchmark against Debian's etcd; use an idle machine
+#   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
+#   make profile           profile the store's CPU time under load
+#   make image             build build/proa.img, its kernel, initrd and SBOM
+#   make package           build build/proa.deb, build/proa.tar.zst and their checksums
+#   make units UNITS=DIR   run the unit files in DIR, with placeholder container images
+#   make updates           test good and bad updates, and power failures, in virtual machines
+#   make release           build and sign update payloads; publish them if OMAHA_SERVER is set
+#   make delta OLD=binary  print the size of a delta update from another binary
+#   make check             check formatting, lints and API documentation
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c

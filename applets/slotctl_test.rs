@@ -51,7 +51,7 @@ fn slots_are_shown_and_changed() {
                                          B     4          2         3      no          next   -        -\n"),
         ("set 3 --successful=no",       "A     3          1         0      no          -      -        -\n\
                                          B     4          2         3      no          next   -        -\n"),
-        ("good B",                      "A     3          1         0      no          -      -        -\n\
+        ("mark-good B",                      "A     3          1         0      no          -      -        -\n\
                                          B     4          2         0      yes         next   -        -\n"),
         ("set B --priority 0 --force",  "A     3          1         0      no          -      -        -\n\
                                          B     4          0         0      yes         -      -        -\n"),

@@ -44,7 +44,7 @@ plan() {
     done
     [ -n "$lines" ] || return 0
     all=$((all + core_minutes[boot]))
-    echo "== the first start takes about $(minutes $((all * 60 / cores))) on $cores cores, the next one seconds"
+    echo "== the first run takes about $(minutes $((all * 60 / cores))) on $cores cores, later runs about a minute"
     echo "$lines   boot: $(minutes $((core_minutes[boot] * 60 / cores)))"
 }
 

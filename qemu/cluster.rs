@@ -89,7 +89,9 @@ impl Cluster {
     /// [`Error::NoKey`] and [`Error::Io`].
     pub fn close(&mut self, proa: &Path, dir: &Path) -> Result<PathBuf, Error> {
         let (key, person) = (dir.join("key"), dir.join("you.key"));
-        for (file, words) in [(&key, &["new"][..]), (&person, &["person", "--name=you", "--role=operator"])] {
+        for (file, words) in
+            [(&key, &["generate"][..]), (&person, &["issue", "--name=you", "--role=operator"])]
+        {
             let made = Command::new(proa).arg("proa-key").args(words).env("PROA_KEY_FILE", &key).output();
             let made = made.map_err(doing(format!("starting {}", proa.display())))?;
             if !made.status.success() {

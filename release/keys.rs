@@ -32,7 +32,7 @@ pub fn generate_release_key(path: &Path) -> Result<Ed25519KeyPair, Error> {
     }
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600);
-    let mut out = options.open(path).map_err(file("making", path))?;
+    let mut out = options.open(path).map_err(file("creating", path))?;
     out.write_all(key.as_ref()).map_err(file("writing", path))?;
     Ed25519KeyPair::from_pkcs8(key.as_ref()).map_err(|error| bad(&error))
 }

@@ -99,7 +99,7 @@ fn payload<'a>(
     root_hash: &Sha256,
 ) -> Result<Payload, Error> {
     let bytes = fs::read(path).map_err(file("reading", path))?;
-    let head = head_bytes(&bytes).ok_or_else(|| content(path, "at least one --payload is required"))?;
+    let head = head_bytes(&bytes).ok_or_else(|| content(path, "not a payload"))?;
     let manifest = wire::DeltaArchiveManifest::decode(&bytes[proa_update_model::payload::HEADER_BYTES..head])
         .map_err(|error| content(path, format!("bad manifest: {error}")))?;
     if manifest.verity.as_ref().is_none_or(|verity| verity.root_hash != root_hash.0) {

@@ -102,7 +102,7 @@ fn files_that_do_not_belong_together_are_refused() {
         ("1.1.0", at("1.1.0-from-1.0.0"), vec![],            "with --from"),
         ("1.1.0", at("1.1.0-full"),       vec![at("1.0.0")], "more --from"),
         ("1.1.0", at("1.1.0-from-1.0.0"), vec![at(KEY_SET)], "bad envelope"),
-        ("1.1.0", slot.clone(),           vec![],            "no payload"),
+        ("1.1.0", slot.clone(),           vec![],            "not a payload"),
     ];
     for (version, payload, origins, want) in cases {
         let refused = release(wanted(&slot, version, vec![payload], origins)).expect_err(want).to_string();

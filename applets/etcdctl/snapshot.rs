@@ -84,7 +84,7 @@ fn could_not(action: &str, path: &Path, error: &std::io::Error) -> Failure {
 async fn receive(context: &Context, part: &Path) -> Result<(), Failure> {
     // It holds everybody's values and the hashes of passwords.
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(part);
-    let mut file = BufWriter::new(file.map_err(|error| could_not("make", part, &error))?);
+    let mut file = BufWriter::new(file.map_err(|error| could_not("create", part, &error))?);
     let mut pieces = context.client.snapshot().await?;
     let mut is_whole = false;
     while let Some(piece) = pieces.next().await? {

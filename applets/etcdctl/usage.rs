@@ -62,7 +62,24 @@ pub fn add(commands: &mut Vec<Usage>, words: &[&'static str], command: Usage) {
     }
     match commands.iter_mut().find(|group| group.name == words[0]) {
         Some(group) => group.commands.push(command),
-        None => commands.push(Usage { commands: vec![command], ..Usage::new(words[0], "") }),
+        None => {
+            commands.push(Usage { commands: vec![command], ..Usage::new(words[0], group_about(words[0])) })
+        }
+    }
+}
+
+fn group_about(name: &str) -> &'static str {
+    match name {
+        "alarm" => "Lists and disarms alarms",
+        "auth" => "Enables and disables authentication",
+        "check" => "Runs performance checks",
+        "endpoint" => "Shows the status and health of endpoints",
+        "lease" => "Manages leases",
+        "member" => "Manages the members of the cluster",
+        "role" => "Manages roles and their permissions",
+        "snapshot" => "Manages snapshots",
+        "user" => "Manages users",
+        _ => "",
     }
 }
 

@@ -50,7 +50,7 @@ fn bad_flags_are_named() {
     for (line, want) in [
         ("list-units --fulll", "--fulll"),
         ("strat x", "strat"),
-        ("list-units --request-timeout=0", "expected seconds"),
+        ("list-units --request-timeout=0", "expected a number of seconds"),
         ("start --block-attempts=x a", "x"),
     ] {
         let exit = parse_line(line, &[]).unwrap_err();

@@ -132,7 +132,7 @@ fn keep_one_of(
     if misspelt.is_some() {
         let result = if is_used { "using it" } else { "ignoring it" };
         console::say_for_the_log(format_args!(
-            "found a cluster key under a misspelt kernel parameter; {result}. Write {WORD}=KEY, without spaces"
+            "found a cluster key under a misspelled kernel parameter; {result}. Write {WORD}=KEY, without spaces"
         ));
     }
     if let Some(given) = given.or(misspelt.filter(|_| is_used)) {

@@ -95,7 +95,7 @@ fn every_name_prints_help_and_its_version() {
         let page = text(&help.stdout);
         assert!(help.status.success(), "{name}: {}", text(&help.stderr));
         assert!(
-            page.contains(&format!("\n\nUsage: {name} "))
+            page.contains(&format!("\n\nUsage: {name}"))
                 && page.contains("\nExamples:\n") != (name == "init"),
             "{page}"
         );

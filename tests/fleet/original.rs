@@ -149,7 +149,7 @@ fn its_old_registry_is_told_apart(place: &Place, store: &Store) {
     ]);
     assert!(command.env("ETCDCTL_API", "2").status().unwrap().success());
     wait_until("the log names the unit", || {
-        place.machine.log().contains("in the store has old.service, which")
+        place.machine.log().contains("in the store contains old.service, which")
     });
 }
 

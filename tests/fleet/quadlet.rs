@@ -95,5 +95,5 @@ fn containers_run_as_services_and_survive() {
     fs::write(&look, format!("[Service]\nType=oneshot\nExecStart=/bin/sh -c '{command}'\n")).unwrap();
     machine.fleetctl_ok(&["start", &look.display().to_string()]);
     wait_until("the folder is listed", || list.exists());
-    assert_eq!(fs::read_to_string(&list).unwrap(), ".boot\n.launched\nlook.service\n");
+    assert_eq!(fs::read_to_string(&list).unwrap(), ".boot\n.launched\n.owned\nlook.service\n");
 }

@@ -31,7 +31,7 @@ fn running(machines: &[Machine]) -> Running {
 /// Gives each machine these keys, the next one when the store of the one before has a leader again.
 fn give(machines: &[Machine], keys: &str) {
     for machine in machines {
-        machine.ask(&format!("printf {keys} | proa-key use"));
+        machine.ask(&format!("printf {keys} | proa-key set"));
         machine.wait_for("etcdctl endpoint health");
     }
 }

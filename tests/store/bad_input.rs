@@ -48,7 +48,7 @@ fn bad_flags_are_named() {
         ("--ca-file=/x",               "etcd: --ca-file: bad value \"/x\": not supported; remove this setting\n"),
         ("--election-timeout=100",     "etcd: --election-timeout[100ms] should be at least as 5 times as --heartbeat-interval[100ms]\n"),
         ("--discovery=lan://x?size=0", "etcd: --discovery: bad value \"lan://x?size=0\": expected lan://NAME?size=N with N from 1 to 9\n"),
-        ("--initial-cluster=o=http://127.0.0.1:1", "etcd: --initial-cluster does not include this member's --name default; add default=URL\n"),
+        ("--initial-cluster=o=http://127.0.0.1:1", "etcd: --initial-cluster does not include this member's --name \"default\"; add default=URL\n"),
         ("--listen-client-urls=unix://", "etcd: --listen-client-urls: bad value \"unix://\": expected unix://PATH or unix://HOST:PORT, without spaces, ?, # or %, and without @ in HOST\n"),
         ("--listen-client-urls=unix:///nowhere/x", "etcd: listen unix /nowhere/x: bind: no such file or directory\n"),
         ("--listen-client-urls=http://127.0.0.1:1/x", "etcd: --listen-client-urls: bad value \"http://127.0.0.1:1/x\": expected http://HOST:PORT or https://HOST:PORT\n"),

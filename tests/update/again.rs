@@ -15,7 +15,7 @@ fn start(machine: &Machine, server: &Server, bus: &Bus, more: &[&str]) -> Engine
     let own = bus.flag();
     let flags = [&[own.as_str(), "--poll-interval=24h"], more].concat();
     let mut engine = machine.start(server, &flags);
-    engine.wait_for("where it is", |engine| engine.log().contains("INFO asks "));
+    engine.wait_for("where it is", |engine| engine.log().contains("INFO polling "));
     wait_for("the updater on the bus", || client(bus, &["-status"]).0.then_some(()));
     engine
 }

@@ -58,9 +58,9 @@ fn releases_that_may_not_be_installed_are_refused() {
     let expired = of(&Wish { expires_unix_s: 1_000_000_000, ..Wish::default() });
     field.offering("expired", expired, "the release expired");
     let older = of(&Wish { version: "0.9.0", ..Wish::default() });
-    field.offering("older", older, "is not newer than 1.0.0");
+    field.offering("older", older, "is not newer than the running version 1.0.0");
     let same = of(&Wish { version: "1.0.0", ..Wish::default() });
-    field.offering("replayed", same, "is not newer than 1.0.0");
+    field.offering("replayed", same, "is not newer than the running version 1.0.0");
     let other = of(&Wish { app: "{e96281a6-d1af-4bde-9a0a-97b76e56dc57}", ..Wish::default() });
     field.offering("wrong app", other, "the release is for application");
     let mut unsigned = field.good.clone();
@@ -119,7 +119,7 @@ fn payloads_that_are_not_the_signed_one_are_refused() {
     for (name, at) in places {
         let mut flipped = field.good.clone();
         flipped.payload[at] ^= 1;
-        field.offering(&format!("bit flipped in the {name}"), flipped, "the hash");
+        field.offering(&format!("bit flipped in the {name}"), flipped, "has hash");
     }
     let good = Arc::new(field.good.clone());
     let serve = |payload: fn(&Got, &Release, &mut std::net::TcpStream)| {
@@ -150,7 +150,7 @@ fn payloads_that_are_not_the_signed_one_are_refused() {
         let body = [&good.payload[from as usize..], &[0; 100_000]].concat();
         let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(&body));
     });
-    field.assert_refused("oversized, not announced", &endless, "more than");
+    field.assert_refused("oversized, not announced", &endless, "longer than the expected");
     let elsewhere =
         serve(|_, _, stream| respond(stream, "302 Found", "Location: http://127.0.0.1:1/x\r\n", b""));
     field.assert_refused("redirected payload", &elsewhere, "redirects are not followed");
@@ -205,5 +205,5 @@ fn answers_that_are_none_are_refused() {
     });
     field.assert_refused("redirected question", &elsewhere, "redirects are not followed");
     let failing = Server::start(|_, stream| respond(stream, "500 Internal Server Error", "", b""));
-    field.assert_refused("a server in trouble", &failing, "answered 500");
+    field.assert_refused("a server in trouble", &failing, "responded with 500");
 }

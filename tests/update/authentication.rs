@@ -153,7 +153,7 @@ fn clients_in_a_trusted_network_take_part_in_the_rollout() {
     alone(|| {
         let setup = Setup::new(&["--trusted-networks=192.0.2.0/24,10.99.0.3"]);
         assert!(setup.post(OUTSIDER, "flatcar", "1.0.0", CHECK).contains(OFFER));
-        assert!(setup.post(MACHINE, ID, "1.0.0", CHECK).contains("flatcar goes first"));
+        assert!(setup.post(MACHINE, ID, "1.0.0", CHECK).contains("waiting for flatcar to update first"));
     });
 }
 
@@ -248,7 +248,9 @@ fn fleetctl_accepts_the_originals_certificate_flags_and_escapes_metadata() {
         fs::write(&ca, setup.place.ask(MACHINE, Some("key"), &["proa-key", "ca"]).stdout).unwrap();
         let flags = ["--ca-file", &text(&ca), "--cert-file", &anna, "--key-file", &anna];
         let list = ["fleetctl", "--endpoint=https://10.99.0.1:49153", "list-machines", "--no-legend"];
-        let listed = said(&setup.place.ask(OUTSIDER, None, &[&list[..], &flags].concat()));
+        // Without systemd the machine soon becomes degraded, which would add columns.
+        let fields = ["--fields=machine,ip,metadata"];
+        let listed = said(&setup.place.ask(OUTSIDER, None, &[&list[..], &fields, &flags].concat()));
         assert_eq!(listed, "01234567...\t10.99.0.1\track=r1\\u001b[2Jr2\n");
     });
 }

@@ -36,7 +36,10 @@ impl World {
         let flags: Vec<&str> = [&bus, NEVER].into_iter().chain(more.iter().copied()).collect();
         let mut engine = self.machine.start(&self.server, &flags);
         engine.wait_for("the updater on the bus", |_| client(&self.bus, &["-status"]).0);
-        engine.wait_for("the end of its start", |engine| engine.log().contains("INFO asks "));
+        let last_lines = ["INFO polling ", "INFO update checks are disabled"];
+        engine.wait_for("the end of its start", |engine| {
+            last_lines.iter().any(|line| engine.log().contains(line))
+        });
         engine
     }
 

@@ -144,7 +144,7 @@ fn a_bus_that_comes_late_or_again_or_is_taken_is_waited_for() {
     // As systemd does it when dbus.service is restarted.
     bus.stop();
     engine.wait_for("a word on the lost bus", |engine| {
-        engine.log().contains("the connection was closed; tries again")
+        engine.log().contains("the connection was closed; retrying")
     });
     bus.restart();
     bus.wait_for_name(&mut engine);
@@ -158,7 +158,7 @@ fn a_bus_that_comes_late_or_again_or_is_taken_is_waited_for() {
         &system(MIB, 1),
     );
     let mut waiting = second.start(&server, &[&bus.flag(), NEVER]);
-    let why = "another process owns the name com.coreos.update1; tries again";
+    let why = "another process owns the name com.coreos.update1; retrying";
     waiting.wait_for("a word on the other owner", |waiting| waiting.log().contains(why));
     engine.kill();
     bus.wait_for_name(&mut waiting);

@@ -60,7 +60,12 @@ fn a_release_reaches_machines() {
     assert!(answer.contains(r#"status="error-unknownApplication""#), "{answer}");
     let [full, delta] = add(&omahad, folder.path(), "0.2.0");
     let said = omahad.done(&["channel", "set", "stable", "0.2.0"]);
-    assert!(said.starts_with("channel stable now points to 0.2.0\ngroup stable follows it"), "{said}");
+    assert!(
+        said.starts_with(
+            "channel stable now points to 0.2.0\ncreated group stable, which follows this channel"
+        ),
+        "{said}"
+    );
 
     // A difference only to who can apply it and runs exactly its origin.
     let bare = app.trim_matches(['{', '}']).to_uppercase();
@@ -229,7 +234,7 @@ fn limits_hold_across_servers_and_a_failure_stops_all() {
     let first = all_ask();
     assert_eq!(first.len(), 1, "{first:?}");
     let first = format!("machine-{}", first[0]);
-    assert!(ask(two, "machine-99").1.contains(&format!("{first} goes first")));
+    assert!(ask(two, "machine-99").1.contains(&format!("waiting for {first} to update first")));
     for event in ["13", "14", "3"] {
         tell(one, &first, "0.1.0", &format!(r#"<event eventtype="{event}" eventresult="1"></event>"#));
     }
@@ -316,14 +321,14 @@ fn a_machine_that_changes_its_group_lets_the_others_go_on() {
     omahad.done(&["channel", "set", "stable", "0.2.0"]);
     omahad.done(&["group", "add", "second", "channel=stable"]);
     assert!(ask(&omahad, "machine-1").0);
-    assert!(ask(&omahad, "machine-2").1.contains("machine-1 goes first"));
+    assert!(ask(&omahad, "machine-2").1.contains("waiting for machine-1 to update first"));
     let in_second = |machine: &str| {
         let document = request(PROA_APP, machine, "0.1.0", r#"delta_okay="false""#, ASK);
         post(&omahad, &document.replace(r#"track="stable""#, r#"track="second""#))
     };
     assert!(in_second("machine-1").contains(r#"<updatecheck status="ok""#));
     assert!(ask(&omahad, "machine-2").0, "machine-1 has left the group");
-    assert!(in_second("machine-3").contains("machine-1 goes first"));
+    assert!(in_second("machine-3").contains("waiting for machine-1 to update first"));
     omahad.done(&["instance", "forget", "machine-1"]);
     assert!(in_second("machine-3").contains(r#"<updatecheck status="ok""#));
 }
@@ -363,7 +368,7 @@ fn the_longest_unseen_machine_makes_room_unless_it_updates() {
             etcd::put_surely(&client, &format!("/proa/omaha/instances/{app}/m{number}"), "{}").await;
         }
     });
-    assert!(ask(&omahad, "new").1.contains("machine-1 goes first"));
+    assert!(ask(&omahad, "new").1.contains("waiting for machine-1 to update first"));
     omahad.done(&["instance", "show", "machine-1"]);
     omahad.done(&["instance", "show", "m2"]);
     assert!(omahad.ctl(PROA_APP, &["instance", "show", "m1"]).is_err());
@@ -437,7 +442,7 @@ fn bad_input_is_refused_in_one_line() {
         omahad
             .ctl(PROA_APP, &["release", "remove", "0.2.0"])
             .unwrap_err()
-            .contains("channel stable names 0.2.0")
+            .contains("channel stable points to 0.2.0")
     );
     omahad.done(&["group", "set", "stable", "aliases=old,{AB-1}", "office-hours=Mon-Fri 09:00-17:00 +01:00"]);
     let taken = omahad.ctl(PROA_APP, &["group", "add", "second", "aliases=OLD"]).unwrap_err();

@@ -87,7 +87,7 @@ fn the_lock_is_the_originals() {
     assert_eq!(prints(&at, &["lock", "a1"]), "");
     let text = prints(&at, &["status"]);
     assert!(text.starts_with("Available: 0\nMax: 2\n\nMACHINE ID\na1\nb1\n"), "{text}");
-    assert!(text.contains("a1\tlocked by hand"), "{text}");
+    assert!(text.contains("a1\tlocked manually"), "{text}");
     assert_eq!(value(&at[1], KEY), r#"{"semaphore":0,"max":2,"holders":["a1","b1"]}"#);
 
     // A client of the original gives a slot back.
@@ -189,7 +189,7 @@ fn fleetlock_clients_share_the_lock() {
     prints(&at, &["set-max", "1"]);
     let status = prints(&at, &["status"]);
     let want = "locked until it is back (FleetLock) or you run locksmithctl unlock rack/7";
-    assert!(status.contains("rack/7\treboots, for ") && status.contains(want), "{status}");
+    assert!(status.contains("rack/7\trebooting for ") && status.contains(want), "{status}");
     assert_eq!(ask("/v1/pre-reboot", "n2").0, 409);
     prints(&at, &["unlock", "rack/7"]);
     assert_eq!(runtime.block_on(get(&cluster.client(), "/proa/reboot/intents/rack/7")), None);

@@ -51,7 +51,7 @@ impl World {
             let (is_there, ..) = client(&self.bus, &["-status"]);
             is_there
         });
-        engine.wait_for("where it is", |engine| engine.log().contains("INFO asks "));
+        engine.wait_for("where it is", |engine| engine.log().contains("INFO polling "));
         engine
     }
 

@@ -121,7 +121,7 @@ fn each_word_that_cannot_be_read_has_a_line() {
         ("bond=bond0:eth0:mode=fast",                 "valid modes are balance-rr, "),
         ("rd.route=10.1.0.0/16",                      "expected rd.route=10.1.0.0/16:10.0.0.1:eth0"),
         ("rd.route=10.1.0.0/16:10.0.0.1",             "no interface configured with ip= can reach"),
-        ("team=team0:eth0",                           "configure it in /etc/systemd/network"),
+        ("team=team0:eth0",                           "not supported as a kernel parameter; configure it in /etc/systemd/network"),
     ];
     for (line, want) in cases {
         let (wanted, faults) = Wanted::read(&cmdline::parse(line), "eth0");

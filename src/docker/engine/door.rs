@@ -68,7 +68,7 @@ pub fn serve() -> Result<(), Error> {
 fn start_engine() -> Result<Child, Error> {
     let socket = Path::new(ENGINE_SOCKET);
     if let Some(folder) = socket.parent() {
-        fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+        fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     }
     // One that was killed has left it.
     let _ = fs::remove_file(socket);

@@ -97,7 +97,7 @@ fn start(verb: &str, run: &Run) -> Result<Infallible, Error> {
         }
     }
     for folder in run.folders().filter(|folder| !Path::new(folder).exists()) {
-        fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+        fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     }
     let mut linked = Vec::new();
     for link in &run.links {

@@ -18,7 +18,7 @@ pub fn prepare(settings: &Settings) -> Result<(), Error> {
     }
     let file = Path::new(REGISTRIES);
     if let Some(folder) = file.parent() {
-        fs::create_dir_all(folder).map_err(Error::file("make", folder))?;
+        fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     }
     fs::write(file, registries::render(settings)).map_err(Error::file("write", file))?;
     script("/usr/lib/proa/container-network")?;

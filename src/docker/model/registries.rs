@@ -119,7 +119,7 @@ mod tests {
         for line in ["--registry-mirror=10.0.0.1", "--insecure-registry=http://a", "--insecure-registry=a\"b"]
         {
             let error = settle(line).expect_err(line);
-            assert!(error.contains("give "), "{line}: {error}");
+            assert!(error.contains("expected "), "{line}: {error}");
         }
     }
 }

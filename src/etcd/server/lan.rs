@@ -125,7 +125,7 @@ impl LanConfig {
 pub async fn discover(config: &LanConfig) -> Result<Discovered, LanError> {
     let dir = &config.data_dir;
     std::fs::create_dir_all(dir).map_err(|source| NodeError::Io {
-        action: "make",
+        action: "create",
         path: dir.clone(),
         source,
     })?;

@@ -88,7 +88,7 @@ mod tests {
         let found = units(body);
         let names: Vec<&str> = found.iter().map(String::as_str).collect();
         assert_eq!(names, ["a.service", "b.service"]);
-        assert!(remark(&names).contains("has a.service, b.service, which"), "{}", remark(&names));
+        assert!(remark(&names).contains("contains a.service, b.service, which"), "{}", remark(&names));
         assert!(remark(&["a"; 10]).contains("a, a and 2 others, which"), "{}", remark(&["a"; 10]));
         assert_eq!(units(br#"{"errorCode":100,"message":"Key not found"}"#), BTreeSet::new());
     }

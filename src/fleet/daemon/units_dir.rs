@@ -59,7 +59,7 @@ impl UnitsDir {
     /// [`Error`] when it cannot be made.
     pub fn open(path: &Path) -> Result<Self, Error> {
         for below in [path.join(RECORDS), path.join(OWNED)] {
-            fs::create_dir_all(&below).map_err(|source| Error { verb: "make", path: below, source })?;
+            fs::create_dir_all(&below).map_err(|source| Error { verb: "create", path: below, source })?;
         }
         Ok(Self { path: path.to_owned(), hashes: BTreeMap::new() })
     }

@@ -146,8 +146,8 @@ mod tests {
             ("container", "[Service]\nExecStart=/bin/a\n",            "a .container file must have"),
             ("container", "[Container]\nImage=a\nServiceName=b\n",    "ServiceName= is not supported"),
             ("container", "",                                         ""),
-            ("volume",    "",                                         "is the only supported Quadlet file type"),
-            ("pod",       "[Pod]\nPublishPort=80:80\n",               "is the only supported Quadlet file type"),
+            ("volume",    "",                                         ".container is the only supported"),
+            ("pod",       "[Pod]\nPublishPort=80:80\n",               ".container is the only supported"),
             ("network",   "[Service]\nExecStart=/bin/a\n",            ""),
             ("service",   "[Container]\nImage=a\n",                   ""),
         ];

@@ -153,7 +153,8 @@ impl Command {
         }
         for flag in words.iter().filter(is_flag) {
             let name = flag.split('=').next().unwrap_or(flag);
-            if !has_word(&known, name) {
+            // Every program has `--version`, and a long flag may be written with one dash.
+            if name != "--version" && !has_word(&known, name) && !has_word(&known, &format!("-{name}")) {
                 return Err(format!("{program} has no flag {name}"));
             }
         }

@@ -83,7 +83,7 @@ pub fn describe(copy: &Path) -> Result<Vec<CopiedFile>, DatabaseError> {
 pub fn start_receiving(database: &Path) -> Result<PathBuf, DatabaseError> {
     let part = sibling(database, "part");
     remove(&part)?;
-    fs::create_dir_all(&part).map_err(DatabaseError::io("make", &part))?;
+    fs::create_dir_all(&part).map_err(DatabaseError::io("create", &part))?;
     Ok(part)
 }
 

@@ -216,7 +216,7 @@ pub(super) fn sync_dir<D: Disk>(disk: &D, dir: &Path) -> Result<(), LogError> {
 
 /// Makes a folder and those above it, and their names durable.
 pub(super) fn make_dir<D: Disk>(disk: &D, dir: &Path) -> Result<(), LogError> {
-    disk.make_dir(dir).map_err(failed("make", dir))?;
+    disk.make_dir(dir).map_err(failed("create", dir))?;
     match dir.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => sync_dir(disk, parent),
         _ => Ok(()),

@@ -106,7 +106,7 @@ pub(super) fn boot(config: &NodeConfig) -> Result<Booted, NodeError> {
 
 fn make_dir(path: &Path) -> Result<(), NodeError> {
     let made = fs::create_dir_all(path);
-    made.map_err(|source| NodeError::Io { action: "make", path: path.to_owned(), source })
+    made.map_err(|source| NodeError::Io { action: "create", path: path.to_owned(), source })
 }
 
 /// Refuses a data dir without an identity file whose log or database is more than an interrupted first

@@ -36,7 +36,7 @@ pub(super) fn make_whole<T>(
         return Err(SnapshotError::Occupied { path: part });
     }
     remove(&part)?;
-    let io = |source| SnapshotError::Io { action: "make", path: data_dir.clone(), source };
+    let io = |source| SnapshotError::Io { action: "create", path: data_dir.clone(), source };
     let publish = || if exists { move_into(&part, &data_dir) } else { rename(&part, &data_dir) };
     let made = fs::create_dir_all(&part).map_err(io).and_then(|()| fill(&part));
     let made = made.and_then(|made| publish().map_err(io).map(|()| made));

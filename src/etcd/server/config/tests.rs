@@ -88,7 +88,7 @@ fn contradictions_are_named() {
     #[rustfmt::skip]
     let rows = [
         ("--election-timeout=300", "--election-timeout[300ms] should be at least as 5 times as --heartbeat-interval[100ms]"),
-        ("--name=x --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster does not include this member's --name x; add x=URL"),
+        ("--name=x --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster does not include this member's --name \"x\"; add x=URL"),
         ("--name=a --initial-cluster=a=http://127.0.0.1:1", "--initial-cluster has a=http://127.0.0.1:1 but --initial-advertise-peer-urls is http://localhost:2380; they must match"),
         ("--client-cert-auth --auto-tls --listen-client-urls=https://127.0.0.1:1", "--client-cert-auth requires --trusted-ca-file to verify client certificates"),
         ("--cert-file=a", "--cert-file requires --key-file"),

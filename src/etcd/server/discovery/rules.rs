@@ -46,7 +46,8 @@ impl Registry {
         match text.trim().parse() {
             Ok(size @ 1..=MAX_SIZE) => Ok(size),
             Ok(_) | Err(_) => {
-                let what = format!("size key is bad: {at} is {text:?}, give a number from 1 to {MAX_SIZE}");
+                let what =
+                    format!("size key is bad: {at} is {text:?}, expected a number from 1 to {MAX_SIZE}");
                 Err(DiscoveryError::Bad(what).into())
             }
         }

@@ -21,7 +21,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
         ("--tls-min-version=TLS1.1",   "--tls-min-version: bad value \"TLS1.1\": expected TLS1.2 or TLS1.3"),
         ("--experimental-x=1",         "unknown flag --experimental-x; run 'etcd --help' for usage"),
         ("--discovery=ftp://x",        "--discovery: bad value \"ftp://x\": expected lan://NAME?size=N with N from 1 to 9"),
-        ("--proxy=readonly",           "--proxy: bad value \"readonly\": give on or off"),
+        ("--proxy=readonly",           "--proxy: bad value \"readonly\": expected on or off"),
         ("--initial-cluster=a",        "--initial-cluster: bad value \"a\": expected NAME=URL,NAME=URL; \"a\" has no ="),
     ];
     for (args, want) in rows {

@@ -265,7 +265,12 @@ mod tests {
             bomb.push_str(&format!("a{level}: &a{level} [{items}]\n"));
         }
         assert!(read(&bomb).unwrap_err().what.starts_with("more than 10000 values"));
-        assert!(read(&"[".repeat(DEEPEST + 1)).unwrap_err().what.starts_with("more than 16 lists"));
+        assert!(
+            read(&"[".repeat(DEEPEST + 1))
+                .unwrap_err()
+                .what
+                .starts_with("lists and maps are nested more than 16")
+        );
     }
 
     proptest::proptest! {

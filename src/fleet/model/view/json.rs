@@ -94,7 +94,7 @@ mod tests {
         let machine = Machine { id: "0123456789".into(), ..Machine::default() };
         assert_eq!(
             machines(std::slice::from_ref(&machine), None).unwrap().to_string(),
-            r#"[{"ip":null,"machine":"0123456789","metadata":{},"state":"ready"}]"#
+            r#"[{"ip":null,"machine":"0123456789","metadata":{},"reason":null,"state":"ready"}]"#
         );
         assert_eq!(
             machines(&[machine], Some("machine")).unwrap().to_string(),

@@ -119,7 +119,7 @@ async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refu
     }
     let (before, after) = changed?;
     if before != after {
-        let verb = if takes { "took" } else { "released" };
+        let verb = if takes { "acquired" } else { "released" };
         tracing::info!("FleetLock: {} {verb} the reboot lock", client.id);
         let operation = if takes { "take reboot lock" } else { "release reboot lock" };
         let object = format!("{}/{}", client.group, client.id);

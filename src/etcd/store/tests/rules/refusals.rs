@@ -129,7 +129,7 @@ fn damaged_heads_are_told_by_key() {
     assert_eq!([&[][..], &[1], &[2]].map(with_format), [Ok(()), Ok(()), Ok(())]);
     let later = "cannot decode the store's head (written by a newer version) at key M/store/head";
     assert_eq!([&[3][..], &[9, 9]].map(with_format), [Err(later.to_owned()), Err(later.to_owned())]);
-    let lease = r"the store's lease under L\x00\x00\x00\x00\x00\x00\x00\x01 cannot be read";
+    let lease = r"cannot decode the store's lease at key L\x00\x00\x00\x00\x00\x00\x00\x01";
     assert_eq!(damage(b"L", Some(vec![0x80])), Err(lease.to_owned()));
     assert!(good.machine == Machine::load(&good.view).unwrap());
 }

@@ -41,7 +41,7 @@ fn bad_files_are_refused_with_place_and_remedy() {
     #[rustfmt::skip]
     let cases = [
         ("[Unit\nDescription=Foo",       "line 1: \"[Unit\" has no closing bracket; a section header is a name in brackets on its own line, such as [Service]"),
-        ("\n[Unit] pants\nDescription=", "line 2: \" unexpected pants\" after the section header; a section header is a name in brackets on its own line, such as [Service]"),
+        ("\n[Unit] pants\nDescription=", "line 2: unexpected \" pants\" after the section header; a section header is a name in brackets on its own line, such as [Service]"),
         ("[Unit]\nDescription\n",        "line 2: \"Description\" is not an option; options have the form Name=value"),
         ("[Unit]\n=5\n",                 "line 2: \"\" is not a valid option name; options have the form Name=value"),
         ("ExecStart=/x\n[Service]\n",    "line 1: \"ExecStart=/x\" is outside any section; start with a section such as [Service]"),
