@@ -311,7 +311,7 @@ fn dead_holders_are_fenced_and_then_removed() {
     };
     let lost = |phase| move |w: &mut World| b(w, record(false, intent(phase, "x")));
     check("draining", fresh, lost(Phase::Held), fence(Phase::Held, None));
-    let reason = "machine b rebooted into it and was not heard of any more";
+    let reason = "machine b rebooted into it and did not come back";
     check("rebooting", fresh, lost(Phase::Rebooting), fence(Phase::Rebooting, Some(reason)));
     let remove = || Step::Reap(Reap::Remove { holder: "b".to_owned() });
     check("fenced", fresh, lost(Phase::GivenUp), remove());

@@ -57,7 +57,7 @@ fn numbers_of_the_manifest() {
     let slot = refused(&package, |package| package.expected.slot_bytes -= 4096);
     assert_eq!(slot, "the size of the slot is 45056 instead of 40960");
     let root = refused(&package, |package| package.expected.root_hash.0[0] ^= 1);
-    assert!(root.starts_with("bad manifest: it makes "), "{root}");
+    assert!(root.starts_with("bad manifest: it produces root hash "), "{root}");
     let whole = refused(&package, |package| package.expected.source_bytes = None);
     assert_eq!(whole, "bad manifest: it is a delta, but the release lists it as a full payload");
 }
