@@ -28,6 +28,7 @@ trap 'rm -rf "$work"' EXIT
 tree=$work/proa
 
 install -Dt "$tree/bin" "$programs"/{proa,proa-qemu,proa-release}
+strip "$tree/bin/proa-release"
 "$tree/bin/proa" --install-links >/dev/null
 "$tree/bin/proa" --install-help "$work/help"
 mkdir "$tree/share"
@@ -79,7 +80,7 @@ control=${control/@MAINTAINER@/"$maintainer"}
 echo "${control/@SIZE@/$(du -sk --apparent-size "$package" | cut -f 1)}" >"$package/DEBIAN/control"
 (cd "$package" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 # Most of it is packed already.
-dpkg-deb --root-owner-group -Zzstd -z12 --build "$package" "$work/proa.deb" >/dev/null
+dpkg-deb --root-owner-group -Zgzip -z6 --build "$package" "$work/proa.deb" >/dev/null
 mv "$work/proa.deb" build/proa.deb
 (cd build && sha256sum proa.deb proa.tar.zst proa.img.zst vmlinuz initrd sbom.spdx.json >SHA256SUMS)
 
