@@ -33,6 +33,8 @@ cargo_test = $(cargo) test --workspace --locked --no-fail-fast
 release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
+# Tests with three machines or with deadlines. The others boot one machine each and run in pairs.
+needs_both_cpus = cluster:: degraded:: listeners::
 
 # Each source has a seed of its own: a run says of it what the one before said,
 # and every change is tried with others. `make prove` takes fresh ones.
@@ -131,7 +133,8 @@ simulation: slow
 cluster: image
 	PROA_KERNEL=debian buildroot/image.sh $(release)/proa
 	$(release)/proa-qemu cluster --image build/first --machines 1 --proa $(release)/proa --once
-	$(machine_test)
+	$(machine_test) $(needs_both_cpus)
+	$(release_test) --test machine -- --test-threads=2 $(addprefix --skip ,$(needs_both_cpus))
 
 # Unit files as people wrote them for CoreOS: those in UNITS, else those of tests/units.
 units: image

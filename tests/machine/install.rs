@@ -96,7 +96,7 @@ fn a_machine_installs_itself_from_a_stick() {
     // Without this there is no shell below.
     machine.run_all(&script(PAGE, "/mnt/cmdline.txt", &[("/dev/nvme0n1p1", "/dev/vdb1")]));
     machine.run("until etcdctl put a b; do sleep 1; done; systemctl stop etcd");
-    let log = "etcd --discovery='lan://x?size=3' 2>/tmp/log & until grep -o 'To join others.*' /tmp/log";
+    let log = "etcd --discovery='lan://x?size=3' 2>/tmp/log & until grep -o 'To join another.*' /tmp/log";
     let want = "To join another cluster instead, stop etcd, move /var/lib/etcd away and start etcd again";
     let (printed, _) = machine.run(&format!("{log}; do sleep 1; done"));
     assert!(printed.ends_with(want), "who was alone is told how to join: {printed}");
@@ -148,7 +148,7 @@ fn a_machine_installs_itself_from_a_stick() {
     let (status, _) = machine.run("until update_engine_client -status | grep BAD_SETTINGS; do sleep 1; done");
     assert!(status.contains("update.conf: REBOOT_WINDOW_START: bad value \"25:00\""), "{status}");
     let (status, _) =
-        machine.run("until systemctl status locksmithd | grep 'Status: .*people'; do sleep 1; done");
+        machine.run("until systemctl status locksmithd | grep 'Status: .*reboots are disabled'; do sleep 1; done");
     assert!(
         status.contains("automatic reboots are disabled: /var/lib/proa/update.conf: REBOOT_WINDOW_START"),
         "{status}"
