@@ -27,9 +27,13 @@ if [ ! -d "$out" ]; then
         dpkg-deb --fsys-tarfile "$deb" | tar --quoting-style=literal -t >"$to/files"
     done'
     # `extract` runs no maintainer script: nothing needs a chroot.
-    image_suites | mmdebstrap --quiet --variant=extract --architectures=amd64 --extract-hook="$record" \
-        --aptopt='Acquire::Retries "3"' --include="$packages" trixie "$work/packages.tar" - >"$work/log" 2>&1 || {
-        tail -n 20 "$work/log" >&2
+    download() {
+        image_suites | mmdebstrap --verbose --variant=extract --architectures=amd64 --extract-hook="$record" \
+            --aptopt='Acquire::Retries "3"' --include="$packages" trixie "$work/packages.tar" - >"$work/log" 2>&1
+    }
+    # apt does not retry a download that a mirror or proxy has rejected.
+    download || download || {
+        tail -n 20 "$work/log" | cut -c 1-200 >&2
         echo "debian: mmdebstrap could not fetch the packages of $list" >&2
         exit 1
     }
