@@ -147,8 +147,8 @@ fn a_machine_installs_itself_from_a_stick() {
         .run(&format!("echo REBOOT_WINDOW_START=25:00 > {CONF}; systemctl restart update-engine locksmithd"));
     let (status, _) = machine.run("until update_engine_client -status | grep BAD_SETTINGS; do sleep 1; done");
     assert!(status.contains("update.conf: REBOOT_WINDOW_START: bad value \"25:00\""), "{status}");
-    let (status, _) =
-        machine.run("until systemctl status locksmithd | grep 'Status: .*reboots are disabled'; do sleep 1; done");
+    let (status, _) = machine
+        .run("until systemctl status locksmithd | grep 'Status: .*reboots are disabled'; do sleep 1; done");
     assert!(
         status.contains("automatic reboots are disabled: /var/lib/proa/update.conf: REBOOT_WINDOW_START"),
         "{status}"
