@@ -71,7 +71,7 @@ if [ "${1:-}" = tests ]; then
         # what sees the system calls of a write
         strace
         # the networks of the clients that the tests run
-        iproute2 util-linux protobuf-compiler libprotobuf-dev
+        iproute2 procps util-linux protobuf-compiler libprotobuf-dev
     )
     # What may be there from elsewhere than Debian, which would then refuse its own.
     command -v node >/dev/null && command -v npm >/dev/null || packages+=(nodejs npm)
