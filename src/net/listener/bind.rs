@@ -200,9 +200,12 @@ impl Listener {
     /// knocks again after a second, when the port is closed or another has it.
     pub(super) fn refuse_newcomers(&mut self) {
         self.file = None;
-        if let Kind::Tcp(listener) = &self.kind
-            && let Err(error) = SockRef::from(listener).attach_filter(&NO_FIRST_PACKETS)
-        {
+        let Kind::Tcp(listener) = &self.kind else { return };
+        let socket = SockRef::from(listener);
+        // Recent kernels require CAP_NET_ADMIN for a filter on a TCP socket. Binding to an interface that
+        // does not exist needs no privilege: new connections are refused, and queued ones are unaffected.
+        let unbind = |_| socket.bind_device_by_index_v4(std::num::NonZeroU32::new(i32::MAX.unsigned_abs()));
+        if let Err(error) = socket.attach_filter(&NO_FIRST_PACKETS).or_else(unbind) {
             tracing::debug!("refusing new connections: {error}");
         }
     }
@@ -302,6 +305,7 @@ mod tests {
         listener.accept().await.unwrap().0.read_exact(&mut bytes).await.unwrap();
         assert_eq!(&bytes, b"hello");
         let late = std::net::TcpStream::connect_timeout(&address, Duration::from_millis(200));
-        assert_eq!(late.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let kind = late.unwrap_err().kind();
+        assert!(matches!(kind, io::ErrorKind::TimedOut | io::ErrorKind::ConnectionRefused), "{kind}");
     }
 }
