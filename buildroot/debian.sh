@@ -27,10 +27,12 @@ if [ ! -d "$out" ]; then
         dpkg-deb --fsys-tarfile "$deb" | tar --quoting-style=literal -t >"$to/files"
     done'
     # `extract` runs no maintainer script: nothing needs a chroot.
-    download() {
+    download() (
+        # mmdebstrap passes its next free file descriptor to dash, which accepts only one digit.
+        for fd in {3..9}; do exec {fd}>&-; done
         image_suites | mmdebstrap --verbose --variant=extract --architectures=amd64 --extract-hook="$record" \
             --aptopt='Acquire::Retries "3"' --include="$packages" trixie "$work/packages.tar" - >"$work/log" 2>&1
-    }
+    )
     # apt does not retry a download that a mirror or proxy has rejected.
     download || download || {
         tail -n 20 "$work/log" | cut -c 1-200 >&2
