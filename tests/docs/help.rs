@@ -102,7 +102,7 @@ fn every_name_prints_help_and_its_version() {
         let version = run(&[name, "--version"], &[]);
         assert!(version.status.success(), "{name}: {}", text(&version.stderr));
         assert!(
-            text(&version.stdout).contains(&proa_base::version::full()),
+            text(&version.stdout).contains(concat!(" ", env!("CARGO_PKG_VERSION"), " (")),
             "{name}: {}",
             text(&version.stdout)
         );

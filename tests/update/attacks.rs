@@ -150,7 +150,7 @@ fn payloads_that_are_not_the_signed_one_are_refused() {
         let body = [&good.payload[from as usize..], &[0; 100_000]].concat();
         let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(&body));
     });
-    field.assert_refused("oversized, not announced", &endless, "longer than the expected");
+    field.assert_refused("oversized, not announced", &endless, " is larger than ");
     let elsewhere =
         serve(|_, _, stream| respond(stream, "302 Found", "Location: http://127.0.0.1:1/x\r\n", b""));
     field.assert_refused("redirected payload", &elsewhere, "redirects are not followed");
