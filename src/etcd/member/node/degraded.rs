@@ -21,7 +21,7 @@ use super::handle::Node;
 use crate::lock;
 use crate::peer::frame::Frame;
 
-/// Free space below which the disk is low: [`FULL_BYTES`], and what clients can write until the
+/// Free space below which the disk is low: `FULL_BYTES`, and what clients can write until the
 /// cluster has noticed.
 pub const LOW_BYTES: u64 = 96 << 20;
 /// Free space below which the disk is full: room for the database's flushes and compactions.
