@@ -71,13 +71,7 @@ fn main() -> ExitCode {
         Command::Cluster(arguments) => cluster(arguments),
         Command::One(arguments) => one(&arguments),
     };
-    match result {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("{}: {}", place::name(), chain(&*error));
-            ExitCode::FAILURE
-        }
-    }
+    result.unwrap_or_else(|error| cli::fail(place::name(), &*error))
 }
 
 /// What was typed. Help goes to standard output, what is wrong to standard error on one line.
@@ -92,9 +86,7 @@ fn arguments() -> Result<Arguments, ExitCode> {
     if words == ["cluster", "--version"] {
         words.remove(0);
     }
-    let words = cli::intercept(&usage, words).ok_or(ExitCode::SUCCESS)?;
-    Arguments::from_args(&[usage.name], &words.iter().map(String::as_str).collect::<Vec<_>>())
-        .map_err(|exit| cli::early_exit(&usage, &words, &exit))
+    cli::parse(&usage, words)
 }
 
 fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error>> {
@@ -143,15 +135,4 @@ fn one(arguments: &OneArguments) -> Result<ExitCode, Box<dyn error::Error>> {
     machine.power_on()?;
     machine.wait();
     Ok(ExitCode::SUCCESS)
-}
-
-/// The error and its causes on one line.
-fn chain(error: &dyn error::Error) -> String {
-    let mut line = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        line = format!("{line}: {error}");
-        cause = error.source();
-    }
-    line
 }

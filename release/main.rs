@@ -10,7 +10,7 @@ use proa_release::{
 use proa_update_model::version::Version;
 use ring::signature::Ed25519KeyPair;
 use std::{
-    error, fs,
+    fs,
     path::{Path, PathBuf},
     process::ExitCode,
     time::SystemTime,
@@ -234,24 +234,13 @@ fn main() -> ExitCode {
     proa_base::version::set_commit(option_env!("PROA_COMMIT"));
     let usage = proa_base::usage::of::<Arguments>("proa-release").with_examples(EXAMPLES);
     let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    let Some(words) = cli::intercept(&usage, words) else { return ExitCode::SUCCESS };
-    let arguments =
-        match Arguments::from_args(&[usage.name], &words.iter().map(String::as_str).collect::<Vec<_>>()) {
-            Ok(arguments) => arguments,
-            Err(exit) => return cli::early_exit(&usage, &words, &exit),
-        };
+    let arguments: Arguments = match cli::parse(&usage, words) {
+        Ok(arguments) => arguments,
+        Err(code) => return code,
+    };
     match run(arguments.command) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let mut line = error.to_string();
-            let mut cause = error::Error::source(&error);
-            while let Some(error) = cause {
-                line = format!("{line}: {error}");
-                cause = error.source();
-            }
-            eprintln!("proa-release: {line}");
-            ExitCode::FAILURE
-        }
+        Err(error) => cli::fail(usage.name, &error),
     }
 }
 

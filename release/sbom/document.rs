@@ -1,5 +1,6 @@
 //! The SBOM in the JSON format of SPDX 2.3.
 
+use proa_update_model::hash::hex;
 use ring::digest::{self, Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use serde_json::{Value, json};
 
@@ -9,7 +10,7 @@ use crate::error::Error;
 const UNKNOWN: &str = "NOASSERTION";
 
 fn hash(algorithm: &'static Algorithm, bytes: &[u8]) -> String {
-    digest::digest(algorithm, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(digest::digest(algorithm, bytes).as_ref())
 }
 
 /// SPDX IDs may contain only letters, digits, dots and dashes.

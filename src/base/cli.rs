@@ -2,7 +2,7 @@
 
 use std::{error::Error, process::ExitCode};
 
-use argh::EarlyExit;
+use argh::{EarlyExit, FromArgs};
 
 use crate::usage::{Request, Usage};
 
@@ -19,6 +19,13 @@ pub fn intercept(usage: &Usage, words: Vec<String>) -> Option<Vec<String>> {
     end_with_reader();
     print!("{text}");
     None
+}
+
+/// Parses the arguments with argh. After help, the version or an error, returns the exit status instead.
+pub fn parse<T: FromArgs>(usage: &Usage, words: Vec<String>) -> Result<T, ExitCode> {
+    let words = intercept(usage, words).ok_or(ExitCode::SUCCESS)?;
+    T::from_args(&[usage.name], &words.iter().map(String::as_str).collect::<Vec<_>>())
+        .map_err(|exit| early_exit(usage, &words, &exit))
 }
 
 /// Reports why argh stopped parsing: help goes to standard output, an error to standard error on one line.

@@ -162,6 +162,23 @@ impl<'a> Place<'a> {
         let is_letter = |flag: &Flag| name.chars().eq(flag.letter);
         self.flags().find(|flag| flag.name == name || is_letter(flag))
     }
+
+    /// Consumes the next word of the command line.
+    fn advance(&mut self, word: &str) {
+        if self.pending.take().is_some() {
+            return;
+        }
+        if word.starts_with('-') && word.len() > 1 && !self.is_over {
+            self.is_over = word == "--";
+            self.pending = self.flag(word).filter(|flag| flag.takes.is_some() && !word.contains('='));
+            return;
+        }
+        let inner = self.innermost().commands.iter().find(|command| command.name == word);
+        match inner.filter(|_| self.arguments == 0) {
+            Some(command) => self.chain.push(command),
+            None => self.arguments += 1,
+        }
+    }
 }
 
 impl Usage {
@@ -174,19 +191,7 @@ impl Usage {
     fn place<'a>(&'a self, words: &[String]) -> Place<'a> {
         let mut place = Place { chain: vec![self], pending: None, arguments: 0, is_over: false };
         for word in words {
-            if place.pending.take().is_some() {
-                continue;
-            }
-            if word.starts_with('-') && word.len() > 1 && !place.is_over {
-                place.is_over = word == "--";
-                place.pending = place.flag(word).filter(|flag| flag.takes.is_some() && !word.contains('='));
-                continue;
-            }
-            let inner = place.innermost().commands.iter().find(|command| command.name == word);
-            match inner.filter(|_| place.arguments == 0) {
-                Some(command) => place.chain.push(command),
-                None => place.arguments += 1,
-            }
+            place.advance(word);
         }
         place
     }

@@ -23,8 +23,8 @@ impl Usage {
         }
         let mut rest: Vec<String> = Vec::new();
         let mut is_help = false;
+        let mut place = self.place(&[]);
         for word in &mut words {
-            let place = self.place(&rest);
             if place.pending.is_none() && !place.is_over {
                 let parent = place.innermost();
                 let expects_command = place.arguments == 0 && !parent.commands.is_empty();
@@ -40,9 +40,9 @@ impl Usage {
                     *word = (*name).to_owned();
                 }
             }
+            place.advance(word);
             rest.push(word.clone());
         }
-        let place = self.place(&rest);
         let is_unknown = place.arguments > 0 && !place.innermost().commands.is_empty();
         if is_help && !is_unknown { Request::Help(self.help(&rest)) } else { Request::Run(words) }
     }
