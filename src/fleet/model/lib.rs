@@ -23,6 +23,7 @@ pub mod quadlet;
 pub mod registry;
 pub mod remarks;
 pub mod requirements;
+pub mod service;
 pub mod txn;
 pub mod unit_file;
 pub mod unit_name;

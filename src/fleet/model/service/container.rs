@@ -1,0 +1,234 @@
+//! The container of a replica, and the interface between fleetd and `fleet-container`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use serde::{Deserialize, Serialize};
+
+use super::{is_default, name::Name, network::Network};
+
+/// The tmpfs directory in which fleetd writes each unit's secrets, as `UNIT/NAME`. Only root can enter it.
+pub const SECRETS_DIRECTORY: &str = "/run/fleet/secrets";
+/// The file among a unit's secrets that holds its [`Confidential`] as JSON. It is absent if that is empty.
+pub const CONFIDENTIAL_FILE: &str = "_container";
+/// The parent of each stack's data directories, for bind mounts with a relative source.
+pub const STACKS_DIRECTORY: &str = "/var/lib/proa/stacks";
+/// The limit for the environment and files of one service. Each version is stored whole.
+pub const MAX_CONFIDENTIAL_BYTES: usize = 8 << 20;
+
+/// systemd status text of a replica whose container runs but has not been healthy yet.
+pub const STATUS_STARTING: &str = "starting";
+/// Status text of a replica that passes its health check.
+pub const STATUS_HEALTHY: &str = "healthy";
+/// Status text of a replica that has failed its health check `retries` times in a row.
+pub const STATUS_UNHEALTHY: &str = "unhealthy";
+/// Status text of a replica that is pulling its image.
+pub const STATUS_PULLING: &str = "pulling";
+/// Start of the status text after `fleet-container pull`. The image reference to run follows.
+pub const STATUS_PULLED: &str = "pulled ";
+
+/// The public part of a container's configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Container {
+    /// The image reference.
+    pub image: String,
+    /// The rule for contacting the registry.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pull: PullPolicy,
+    /// Further options of `podman run`, each of the form `--name` or `--name=value`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub options: Vec<String>,
+    /// Volumes, host paths, shipped files and secrets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mounts: Vec<Mount>,
+    /// The restart policy, which systemd applies.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart: Restart,
+    /// The time between the stop signal and SIGKILL; 10 s if absent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stop_timeout_ms: Option<u64>,
+}
+
+/// The rule for resolving an image's tag.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PullPolicy {
+    /// Resolves the tag when the image reference changes.
+    #[default]
+    Missing,
+    /// Resolves the tag at every `fleetctl up`.
+    Always,
+    /// Uses only images that are present on the machine.
+    Never,
+}
+
+/// A restart policy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Restart {
+    /// The exits after which the container restarts.
+    pub condition: RestartCondition,
+    /// A fixed delay, in place of exponential backoff.
+    pub delay_ms: Option<u64>,
+    /// The maximum number of restarts within `window_ms`.
+    pub max_attempts: Option<u32>,
+    /// The period over which restarts are counted; unlimited if absent.
+    pub window_ms: Option<u64>,
+}
+
+/// The exits after which a container restarts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RestartCondition {
+    /// Every exit.
+    Always,
+    /// An exit with a status other than 0. After status 0, the replica counts as completed.
+    #[default]
+    OnFailure,
+    /// None.
+    Never,
+}
+
+/// A mount in a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// The thing to mount.
+    pub source: MountSource,
+    /// The absolute path in the container.
+    pub target: String,
+    /// podman's mount options, such as `ro`, `nocopy`, `rslave` or `subpath=DIR`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: Vec<String>,
+}
+
+/// The source of a [`Mount`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum MountSource {
+    /// A named volume.
+    Volume {
+        /// podman's name of the volume.
+        name: String,
+        /// Options of `podman volume create`. `None` for an external volume, which must exist.
+        create: Option<Vec<String>>,
+    },
+    /// A path on the machine.
+    Host {
+        /// The absolute path.
+        path: String,
+        /// Creates a directory if the path does not exist.
+        create: bool,
+        /// A path in [`Confidential::files`] whose content is copied into the directory, at its creation
+        /// and whenever that content changes.
+        #[serde(default, skip_serializing_if = "is_default")]
+        seed: Option<String>,
+    },
+    /// A file or directory in [`Confidential::files`], by its path there. It is kept in tmpfs.
+    Shipped(String),
+    /// A secret of `fleetctl secret set`.
+    Secret(Name, Permissions),
+}
+
+/// The owner and mode of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    /// The user ID.
+    pub uid: u32,
+    /// The group ID.
+    pub gid: u32,
+    /// The permission bits.
+    pub mode: u32,
+}
+
+/// The part of a container's configuration that may contain credentials. Commands and labels are here
+/// because Compose files interpolate passwords into them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Confidential {
+    /// Environment variables.
+    pub environment: BTreeMap<String, String>,
+    /// Container labels.
+    pub labels: BTreeMap<String, String>,
+    /// Replaces the image's entrypoint.
+    pub entrypoint: Option<Vec<String>>,
+    /// Replaces the image's command.
+    pub command: Option<Vec<String>>,
+    /// Overrides of the image's health check.
+    pub health_check: HealthCheck,
+    /// Files from the client, by relative path.
+    pub files: BTreeMap<String, ShippedFile>,
+}
+
+/// A health check. An absent field has the image's value, or else Docker's default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HealthCheck {
+    /// Docker's form: `NONE`, `CMD` with arguments, or `CMD-SHELL` with a command line.
+    pub test: Option<Vec<String>>,
+    /// The time between two checks.
+    pub interval_ms: Option<u64>,
+    /// The timeout of one check.
+    pub timeout_ms: Option<u64>,
+    /// The time after the start during which failures do not count.
+    pub start_period_ms: Option<u64>,
+    /// The time between two checks until the first success.
+    pub start_interval_ms: Option<u64>,
+    /// The number of consecutive failures that make the container unhealthy.
+    pub retries: Option<u32>,
+}
+
+/// A file or directory that travels with a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShippedFile {
+    /// The content; `None` for a directory.
+    pub content: Option<SecretBytes>,
+    /// The owner and mode in the container.
+    pub permissions: Permissions,
+}
+
+/// Bytes that are base64 in JSON and hidden in debug output.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct SecretBytes(pub Vec<u8>);
+
+impl TryFrom<String> for SecretBytes {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        BASE64_STANDARD.decode(text).map(Self).map_err(|_| "expected base64")
+    }
+}
+
+impl From<SecretBytes> for String {
+    fn from(bytes: SecretBytes) -> Self {
+        BASE64_STANDARD.encode(bytes.0)
+    }
+}
+
+impl fmt::Debug for SecretBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "({} bytes)", self.0.len())
+    }
+}
+
+/// The public input of `fleet-container run`, which reads it from the replica's unit file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instance {
+    /// The stack.
+    pub stack: Name,
+    /// The service's cluster-wide name.
+    pub service: Name,
+    /// The replica's position, from 1. A replacement has the slot of the replica that it replaces.
+    pub slot: u32,
+    /// Whether the container runs to completion.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub job: bool,
+    /// The container, with the resolved image reference.
+    #[serde(flatten)]
+    pub container: Container,
+    /// Its networks and ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub network: Network,
+}

@@ -1,0 +1,132 @@
+//! The unit files that run `fleet-container`.
+//!
+//! The configuration is JSON in a section that systemd ignores, so systemd never expands a user's text.
+
+use serde_json::{Map, Value};
+
+use super::container::{Instance, Restart, RestartCondition};
+use crate::unit_file::{UnitFile, UnitOption};
+
+const SECTION: &str = "X-Replica";
+const PROGRAM: &str = "/usr/bin/fleet-container";
+/// Docker's default.
+pub const DEFAULT_STOP_TIMEOUT_MS: u64 = 10_000;
+/// Added to the stop timeout: 30 s for open requests, and 30 s for podman on a busy machine.
+const STOP_MARGIN_MS: u64 = 60_000;
+
+pub(crate) fn option(section: &str, name: &str, value: impl ToString) -> UnitOption {
+    UnitOption { section: section.to_owned(), name: name.to_owned(), value: value.to_string() }
+}
+
+fn header(description: &str) -> Vec<UnitOption> {
+    vec![
+        option("Unit", "Description", description),
+        option("Unit", "Requires", "docker.service"),
+        option("Unit", "After", "docker.service"),
+    ]
+}
+
+/// The unit that runs a replica's container. It becomes active when the container is healthy.
+pub fn run(instance: &Instance) -> Vec<UnitOption> {
+    let stop_ms = instance.container.stop_timeout_ms.unwrap_or(DEFAULT_STOP_TIMEOUT_MS);
+    let mut options = header(&format!("Replica {} of {}", instance.slot, instance.service));
+    if !instance.network.networks.is_empty() {
+        options.extend(["Wants", "After"].map(|name| option("Unit", name, "netd.service")));
+    }
+    options.extend([
+        option("Service", "Type", "notify"),
+        option("Service", "ExecStart", format!("{PROGRAM} run %y")),
+        option("Service", "ExecStopPost", format!("-{PROGRAM} cleanup %y")),
+        option("Service", "SyslogIdentifier", "%N"),
+        option("Service", "KillMode", "mixed"),
+        option("Service", "TimeoutStartSec", "infinity"),
+        option("Service", "TimeoutStopSec", format!("{}ms", stop_ms.saturating_add(STOP_MARGIN_MS))),
+    ]);
+    options.extend(restart(&instance.container.restart, instance.job));
+    options.extend(section(instance));
+    options
+}
+
+/// The unit that pulls a replica's image and reports its digest.
+pub fn pull(instance: &Instance) -> Vec<UnitOption> {
+    let mut options = oneshot(&format!("Image pull for {}", instance.service), "pull");
+    options.extend(section(instance));
+    options
+}
+
+/// The unit that deletes a named volume, or a data directory of a stack.
+pub fn remove_volume(source: &str) -> Vec<UnitOption> {
+    let mut options = oneshot("Removal of a volume", "remove-volume");
+    options.push(option("Service", "Restart", "on-failure"));
+    options.push(option("Service", "RestartSec", "5s"));
+    options.push(option(SECTION, "volume", Value::from(source)));
+    options
+}
+
+fn oneshot(description: &str, command: &str) -> Vec<UnitOption> {
+    let mut options = header(description);
+    options.extend([
+        option("Service", "Type", "oneshot"),
+        option("Service", "RemainAfterExit", "yes"),
+        option("Service", "NotifyAccess", "main"),
+        option("Service", "SyslogIdentifier", "%N"),
+        option("Service", "ExecStart", format!("{PROGRAM} {command} %y")),
+    ]);
+    options
+}
+
+fn restart(policy: &Restart, is_job: bool) -> Vec<UnitOption> {
+    let condition = match policy.condition {
+        RestartCondition::Always if !is_job => "always",
+        RestartCondition::Always | RestartCondition::OnFailure => "on-failure",
+        RestartCondition::Never => "no",
+    };
+    let mut options = vec![option("Service", "Restart", condition)];
+    if condition != "always" {
+        // `active (exited)` distinguishes a container that has completed from one that was stopped.
+        options.push(option("Service", "RemainAfterExit", "yes"));
+    }
+    match policy.delay_ms {
+        Some(delay_ms) => options.push(option("Service", "RestartSec", format!("{delay_ms}ms"))),
+        None => options.extend([
+            option("Service", "RestartSec", "1s"),
+            option("Service", "RestartSteps", 5),
+            option("Service", "RestartMaxDelaySec", "30s"),
+        ]),
+    }
+    let window = match (policy.max_attempts, policy.window_ms) {
+        (None, _) => "0".to_owned(),
+        (Some(_), None) => "infinity".to_owned(),
+        (Some(_), Some(window_ms)) => format!("{window_ms}ms"),
+    };
+    options.push(option("Unit", "StartLimitIntervalSec", window));
+    options
+        .extend(policy.max_attempts.map(|count| option("Unit", "StartLimitBurst", count.saturating_add(1))));
+    options
+}
+
+fn section(instance: &Instance) -> Vec<UnitOption> {
+    let json = serde_json::to_value(instance).expect("an instance has only string keys");
+    json.as_object().into_iter().flatten().map(|(name, value)| option(SECTION, name, value)).collect()
+}
+
+fn fields(file: &UnitFile) -> serde_json::Result<Map<String, Value>> {
+    let options = file.options().iter().filter(|option| option.section == SECTION);
+    options.map(|option| Ok((option.name.clone(), serde_json::from_str(&option.value)?))).collect()
+}
+
+/// The configuration in a unit of [`run`] or [`pull`].
+///
+/// # Errors
+/// If the unit is of another kind.
+pub fn instance(file: &UnitFile) -> serde_json::Result<Instance> {
+    serde_json::from_value(fields(file)?.into())
+}
+
+/// The volume in a unit of [`remove_volume`].
+///
+/// # Errors
+/// If the unit is of another kind.
+pub fn volume(file: &UnitFile) -> serde_json::Result<String> {
+    serde_json::from_value(fields(file)?.remove("volume").unwrap_or_default())
+}

@@ -1,0 +1,58 @@
+//! The network configuration of a service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// Networks, DNS names and published ports. Empty for a service outside the service network.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Network {
+    /// The networks by their cluster-wide names, such as `shop_default`.
+    pub networks: BTreeMap<String, Attachment>,
+    /// Ports that answer on every machine.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<PublishedPort>,
+    /// DNS servers for names outside the cluster, in place of the machine's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns: Vec<IpAddr>,
+}
+
+/// A service's membership in one network.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attachment {
+    /// The service's DNS names there: its Compose name, container name and aliases.
+    pub names: BTreeSet<String>,
+    /// Whether the network gives no access to hosts outside it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
+}
+
+/// A port of the machines that is forwarded to a service's healthy replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PublishedPort {
+    /// The machines' port. In a submitted definition, 0 lets the cluster choose one.
+    pub published: u16,
+    /// The container's port.
+    pub target: u16,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// Restricts the port to one address of the machines, such as 127.0.0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// Each machine forwards only to its own replicas (`mode: host`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local: bool,
+}
+
+/// A transport protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+}

@@ -1,0 +1,186 @@
+//! The definition of a service, as a client submits it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::container::{Confidential, Container};
+use super::name::Name;
+use super::network::Network;
+
+/// The services of one Compose project or unit file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stack {
+    /// The project name, or the unit file's name without its suffix.
+    pub name: Name,
+    /// The services by their cluster-wide names: `shop-web` for `web` in the project `shop`.
+    pub services: BTreeMap<Name, Definition>,
+}
+
+/// One service of a [`Stack`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// The replica count. `None` keeps the current count, or is 1 for a new service.
+    pub replicas: Option<u32>,
+    /// The part that viewers can read.
+    pub spec: Spec,
+    /// The part that is stored encrypted.
+    #[serde(default)]
+    pub confidential: Confidential,
+}
+
+/// The public part of one version of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Spec {
+    /// The program that each replica runs.
+    pub workload: Workload,
+    /// Runs one replica on every eligible machine, whatever the replica count.
+    pub global: bool,
+    /// A replica is ready once it has exited with status 0, and does not run again for this version.
+    pub job: bool,
+    /// A machine that loses contact with the store kills its replicas before others replace them.
+    pub at_most_once: bool,
+    /// Restrictions on the choice of machines.
+    pub placement: Placement,
+    /// Parameters of a rolling update to this version.
+    pub update: UpdatePolicy,
+    /// Parameters of a rollback from this version, if they differ.
+    pub rollback: Option<UpdatePolicy>,
+    /// Local data that pins the service to one machine.
+    pub volumes: BTreeSet<Volume>,
+    /// Services that must reach a condition before a deployment of this one begins.
+    pub depends_on: BTreeMap<Name, Condition>,
+    /// Secrets of `fleetctl secret set` that the replicas receive.
+    pub secrets: BTreeSet<Name>,
+    /// Networks, DNS names and published ports.
+    pub network: Network,
+}
+
+/// The program that a replica runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Workload {
+    /// A container that `fleet-container` supervises.
+    Container(Box<Container>),
+    /// The text of a `.service` or `.container` file.
+    Unit(String),
+}
+
+impl Default for Workload {
+    fn default() -> Self {
+        Self::Container(Box::default())
+    }
+}
+
+/// A named volume or a data directory.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Volume {
+    /// podman's name of the volume, or a normalized absolute path on the machine.
+    pub source: String,
+    /// Whether this service only reads it.
+    pub read_only: bool,
+    /// Whether it belongs to the stack, so that `down --volumes` deletes its data.
+    pub owned: bool,
+}
+
+/// The state that a dependency must reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Condition {
+    /// One of its replicas is running.
+    Started,
+    /// Its deployment is complete: its replicas are healthy or, for a job, have succeeded.
+    Ready,
+}
+
+/// Restrictions on the machines that run a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Placement {
+    /// Conditions that a machine must all meet.
+    pub constraints: Vec<Constraint>,
+    /// Metadata keys, such as a zone, over whose values the replicas are spread first.
+    pub spread: Vec<String>,
+    /// The maximum number of replicas on one machine. 1 for a service that binds a host's port itself.
+    pub max_per_machine: Option<u32>,
+    /// The reservation of each replica.
+    pub reserve: Resources,
+}
+
+/// An amount of CPU and memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Resources {
+    /// Thousandths of a CPU.
+    pub cpu_millis: u64,
+    /// Memory in bytes.
+    pub memory_bytes: u64,
+}
+
+/// A condition on one attribute of a machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Constraint {
+    /// The attribute to compare.
+    pub attribute: Attribute,
+    /// The attribute must have one of these values.
+    pub values: Vec<String>,
+    /// Inverts the condition.
+    pub negated: bool,
+}
+
+/// An attribute of a machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Attribute {
+    /// The machine ID, or a prefix of it.
+    Id,
+    /// The host name.
+    Hostname,
+    /// The metadata value of this key.
+    Metadata(String),
+    /// The units that are scheduled on the machine. The values are glob patterns.
+    Unit,
+}
+
+/// Parameters of a rolling update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct UpdatePolicy {
+    /// The number of replicas that are replaced at a time; 0 for all.
+    pub parallelism: u32,
+    /// The pause between two replacements.
+    pub delay_ms: u64,
+    /// The time for which a new replica must stay healthy.
+    pub monitor_ms: u64,
+    /// The time within which a new replica must become healthy, once its image is present.
+    pub timeout_ms: u64,
+    /// Stops an old replica before its replacement starts. Implied by a writable volume.
+    pub stop_first: bool,
+    /// The reaction to a failed replica.
+    pub on_failure: FailureAction,
+}
+
+impl Default for UpdatePolicy {
+    fn default() -> Self {
+        Self {
+            parallelism: 1,
+            delay_ms: 0,
+            monitor_ms: 5_000,
+            timeout_ms: 300_000,
+            stop_first: false,
+            on_failure: FailureAction::Rollback,
+        }
+    }
+}
+
+/// The reaction to a replica that fails during an update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FailureAction {
+    /// Returns all replicas to the last good version.
+    Rollback,
+    /// Replaces no further replicas.
+    Pause,
+}
