@@ -5,6 +5,7 @@
 //! hand out, to renew or to lose but the key.
 
 mod authority;
+mod cipher;
 mod file;
 mod inventory;
 mod out;
@@ -14,6 +15,7 @@ mod seal;
 mod secret;
 
 pub use authority::{Authority, Identity, MACHINE_HOST, Person, made_unix_s};
+pub use cipher::CipherKey;
 pub use file::{BadFile, Keys};
 pub use inventory::{BadName, IDENTITIES_PREFIX, IdentityRecord, Sighting, check_name, revocation_warning};
 pub use out::{OUT_PREFIX, ShutOut};
