@@ -11,11 +11,12 @@ use std::process::ExitCode;
 pub const APPLET: Applet = Applet { name: "init", link: "/init", main, usage };
 
 /// Whose words of the kernel command line are ours.
-pub const KNOWN: [&Program; 6] = [
+pub const KNOWN: [&Program; 7] = [
     &proa_base::machine::MACHINE,
     &proa_docker_model::registries::PROGRAM,
     &proa_etcd_server::settings::PROGRAM,
     &proa_fleet_daemon::config::PROGRAM,
+    &proa_network_daemon::config::PROGRAM,
     &proa_update_engine::settings::PROGRAM,
     &proa_update_server::config::PROGRAM,
 ];

@@ -14,6 +14,7 @@ mod init;
 mod locksmithctl;
 mod locksmithd;
 mod memory;
+mod netd;
 mod omahactl;
 mod omahad;
 mod own;
@@ -57,6 +58,7 @@ pub const APPLETS: &[&Applet] = &[
     &init::APPLET,
     &locksmithctl::APPLET,
     &locksmithd::APPLET,
+    &netd::APPLET,
     &omahactl::APPLET,
     &omahad::APPLET,
     &proa_install::APPLET,

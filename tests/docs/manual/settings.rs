@@ -14,17 +14,18 @@ pub const PAGE: &str = "docs/settings.md";
 pub const MARK: &str = "<!-- The rest of this page is generated from the code. -->\n";
 
 /// Whose words of the kernel command line are ours, each with a heading.
-const PROGRAMS: [(&str, &Program); 6] = [
+const PROGRAMS: [(&str, &Program); 7] = [
     ("The machine", &MACHINE),
     ("Containers", &proa_docker_model::registries::PROGRAM),
     ("The store: etcd", &proa_etcd_server::settings::PROGRAM),
     ("Units: fleetd", &proa_fleet_daemon::config::PROGRAM),
+    ("The service network: netd", &proa_network_daemon::config::PROGRAM),
     ("Updates and reboots: update_engine and locksmithd", &proa_update_engine::settings::PROGRAM),
     ("The update server: omahad", &proa_update_server::config::PROGRAM),
 ];
 
 /// Endings of files and names of hosts that look like keys: `etcd.service`, `docker.io`.
-const NO_KEYS: &[&str] = &["conf", "io", "service", "sock", "socket"];
+const NO_KEYS: &[&str] = &["conf", "io", "service", "sock", "socket", "target"];
 
 /// What is wrong with the settings in a text: a key that nobody knows, or a bad value. A value with
 /// capital letters or dots in a row stands for one: `NAME`, `lan://...`.

@@ -1,0 +1,76 @@
+//! Installs the nftables table, restores it after changes by others, and deletes stale conntrack entries.
+
+use std::{
+    io::{self, Write},
+    process::{Command, Stdio},
+};
+
+use proa_network_model::{nftables::Table, rotation::Rotation, ruleset, state::State};
+
+use crate::netlink::netfilter::Netfilter;
+
+/// The installed rules.
+pub struct Firewall {
+    netfilter: Netfilter,
+    table: Option<Table>,
+    rotation: Option<Rotation>,
+    /// The kernel's generation if no other program has changed the ruleset.
+    generation: u32,
+}
+
+impl Firewall {
+    pub fn open() -> io::Result<Self> {
+        Ok(Self { netfilter: Netfilter::open()?, table: None, rotation: None, generation: 0 })
+    }
+
+    /// Whether another program has changed any table since [`Self::apply`].
+    pub fn may_be_damaged(&self) -> bool {
+        self.netfilter.generation().ok() != Some(self.generation)
+    }
+
+    pub fn apply(&mut self, state: &State) -> io::Result<()> {
+        let rotation = Rotation::choose(state);
+        let table = ruleset::plan(state, &rotation);
+        let is_updated = self.table.take().is_some_and(|old| {
+            let result = self.update(&old, &table);
+            result.inspect_err(|error| tracing::warn!("replacing the nftables table: {error}")).is_ok()
+        });
+        if !is_updated {
+            self.restore(&table.render())?;
+        }
+        self.table = Some(table);
+        if self.rotation.as_ref() != Some(&rotation) {
+            let local: Vec<_> = proa_base::net::locals()?.iter().map(|local| local.address).collect();
+            self.netfilter.delete_flows(|flow| rotation.is_stale(flow, &local))?;
+            self.rotation = Some(rotation);
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, old: &Table, new: &Table) -> io::Result<()> {
+        if self.may_be_damaged() {
+            self.restore(&old.render_repair())?;
+        }
+        if old == new { Ok(()) } else { self.commit(&new.render_change(old)) }
+    }
+
+    fn restore(&mut self, script: &str) -> io::Result<()> {
+        self.generation = self.netfilter.generation()?;
+        self.rotation = None;
+        self.commit(script)
+    }
+
+    fn commit(&mut self, script: &str) -> io::Result<()> {
+        let mut nft =
+            Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        // nft reads all of its input before it reports errors.
+        let written = nft.stdin.take().expect("stdin is a pipe").write_all(script.as_bytes());
+        let output = nft.wait_with_output()?;
+        if !output.status.success() {
+            let message: String = String::from_utf8_lossy(&output.stderr).chars().take(1000).collect();
+            return Err(io::Error::other(format!("nft failed ({}): {}", output.status, message.trim())));
+        }
+        self.generation = self.generation.wrapping_add(1);
+        written
+    }
+}

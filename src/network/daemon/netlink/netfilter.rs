@@ -1,0 +1,77 @@
+//! Connection tracking entries and the nftables generation. Source: `linux/netfilter/nfnetlink_conntrack.h`.
+
+use std::{io, net::SocketAddrV4};
+
+use proa_fleet_model::service::network::Protocol;
+use proa_network_model::rotation::Flow;
+
+use super::{Netlink, Payload, attribute, malformed, value};
+use crate::tolerate;
+
+// The high byte of a message type is its subsystem.
+const IPCTNL_MSG_CT_GET: u16 = 0x101;
+const IPCTNL_MSG_CT_DELETE: u16 = 0x102;
+const NFT_MSG_GETGEN: u16 = 0xa10;
+const NFTA_GEN_ID: u16 = 1;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+const CTA_ID: u16 = 12;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
+const IPS_SEEN_REPLY: u32 = 2;
+
+/// A netfilter socket. Keep it open: closing one waits for the cleanup of recent nftables transactions.
+pub struct Netfilter(Netlink);
+
+fn header() -> Payload {
+    Payload::new(&[&[libc::AF_INET as u8, 0, 0, 0]])
+}
+
+impl Netfilter {
+    pub fn open() -> io::Result<Self> {
+        Netlink::open(libc::NETLINK_NETFILTER).map(Self)
+    }
+
+    /// A counter that each nftables transaction increments.
+    pub fn generation(&self) -> io::Result<u32> {
+        let parse = |message: &[u8]| value(message, 4, &[NFTA_GEN_ID]).map(u32::from_be_bytes);
+        self.0.query(NFT_MSG_GETGEN, 0, header(), parse)?.pop().ok_or_else(malformed)
+    }
+
+    /// Deletes the matching TCP and UDP entries.
+    pub fn delete_flows(&self, matches: impl Fn(&Flow) -> bool) -> io::Result<()> {
+        let deletion = |message: &[u8]| {
+            flow(message).filter(&matches)?;
+            let tuple = Payload::new(&[attribute(message.get(4..)?, &[CTA_TUPLE_ORIG])?]);
+            Some(header().nested(CTA_TUPLE_ORIG, tuple).bytes(CTA_ID, &value::<4>(message, 4, &[CTA_ID])?))
+        };
+        for request in self.0.query(IPCTNL_MSG_CT_GET, libc::NLM_F_DUMP, header(), deletion)? {
+            tolerate(self.0.execute(IPCTNL_MSG_CT_DELETE, 0, request), &[libc::ENOENT])?;
+        }
+        Ok(())
+    }
+}
+
+fn flow(message: &[u8]) -> Option<Flow> {
+    let address = |tuple, ip, port| {
+        let port = u16::from_be_bytes(value(message, 4, &[tuple, CTA_TUPLE_PROTO, port])?);
+        Some(SocketAddrV4::new(value::<4>(message, 4, &[tuple, CTA_TUPLE_IP, ip])?.into(), port))
+    };
+    let [protocol] = value(message, 4, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM])?;
+    Some(Flow {
+        protocol: match i32::from(protocol) {
+            libc::IPPROTO_TCP => Protocol::Tcp,
+            libc::IPPROTO_UDP => Protocol::Udp,
+            _ => return None,
+        },
+        destination: address(CTA_TUPLE_ORIG, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?,
+        backend: address(CTA_TUPLE_REPLY, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
+        has_reply: u32::from_be_bytes(value(message, 4, &[CTA_STATUS])?) & IPS_SEEN_REPLY != 0,
+    })
+}

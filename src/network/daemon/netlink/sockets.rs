@@ -1,0 +1,57 @@
+//! The TCP sockets of the calling thread's network namespace. Source: sock_diag(7), `struct tcp_info`.
+
+use std::{collections::BTreeSet, io, time::Duration};
+
+use proa_network_model::drain::Connection;
+
+use super::{Netlink, Payload, attribute, field};
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const INET_DIAG_INFO: u16 = 2;
+const TCP_LISTEN: u8 = 10;
+/// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING may have data to deliver.
+const STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11 | 1 << TCP_LISTEN;
+
+struct Socket {
+    is_listening: bool,
+    /// Whether both ends are in this namespace.
+    is_local: bool,
+    port: [u8; 2],
+    connection: Connection,
+}
+
+/// The connections from other hosts to listening ports.
+pub fn inbound() -> io::Result<Vec<Connection>> {
+    let netlink = Netlink::open(libc::NETLINK_SOCK_DIAG)?;
+    let mut sockets = Vec::new();
+    // IPv6 sockets also accept IPv4 connections.
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let header = [family as u8, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0];
+        let request = Payload::new(&[&header, &STATES.to_ne_bytes(), &[0; 48]]);
+        sockets.extend(netlink.query(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, request, parse)?);
+    }
+    let ports: BTreeSet<_> =
+        sockets.iter().filter(|socket| socket.is_listening).map(|socket| socket.port).collect();
+    sockets.retain(|socket| !socket.is_listening && !socket.is_local && ports.contains(&socket.port));
+    Ok(sockets.into_iter().map(|socket| socket.connection).collect())
+}
+
+/// Parses a `struct inet_diag_msg`. A connection has no statistics during its handshake.
+fn parse(message: &[u8]) -> Option<Socket> {
+    let info = attribute(message.get(72..)?, &[INET_DIAG_INFO]).unwrap_or_default();
+    let age = |offset| Duration::from_millis(field(info, offset).map_or(0, u32::from_ne_bytes).into());
+    let count = |offset| field(info, offset).map_or(0, u64::from_ne_bytes);
+    Some(Socket {
+        is_listening: message[1] == TCP_LISTEN,
+        is_local: message[8..24] == message[24..40],
+        port: field(message, 4)?,
+        connection: Connection {
+            id: u64::from_ne_bytes(field(message, 44)?),
+            queued_bytes: u32::from_ne_bytes(field(message, 60)?),
+            since_sent: age(44),
+            since_received: age(52),
+            sent_bytes: count(120),
+            received_bytes: count(128),
+        },
+    })
+}

@@ -1,0 +1,58 @@
+//! `netd status`: this machine's view of the service network.
+
+use std::{fs, io};
+
+use proa_network_model::{
+    records::Health,
+    state::{State, Tunnel},
+};
+
+use crate::{Error, STATE_FILE};
+
+pub(crate) fn read_state() -> io::Result<State> {
+    Ok(serde_json::from_slice(&fs::read(STATE_FILE)?)?)
+}
+
+/// Tables of the machines and the replicas.
+///
+/// # Errors
+/// If the machine has not joined the service network.
+pub fn report() -> Result<String, Error> {
+    let state = read_state().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Error::Refused(
+            "this machine has not joined the service network; if a service exists, see `journalctl -u netd`"
+                .into(),
+        ),
+        _ => Error::System("read netd's state", error),
+    })?;
+    let machines = state.cluster.subnets.iter().map(|(subnet, machine)| {
+        let tunnel = match state.peers.get(subnet) {
+            None => "local".to_owned(),
+            Some(Tunnel::Blocked(reason)) => format!("blocked: {reason}"),
+            Some(_) if state.unreachable.contains(subnet) => "unreachable".to_owned(),
+            Some(Tunnel::WireGuard(..)) => "encrypted".to_owned(),
+            Some(Tunnel::Cleartext(_)) => "unencrypted".to_owned(),
+        };
+        [format!("{:.8}", machine.id), machine.address.to_string(), subnet.network().to_string(), tunnel]
+    });
+    let replicas = state.all_endpoints().map(|(unit, endpoint)| {
+        let health = match endpoint.health {
+            _ if !state.is_reachable(endpoint.address) => "unreachable",
+            Health::Healthy => "healthy",
+            Health::Unhealthy => "unready",
+            Health::Draining => "draining",
+        };
+        let service =
+            state.service_address(&endpoint.service).map_or("-".to_owned(), |address| address.to_string());
+        [unit.clone(), endpoint.address.to_string(), service, health.to_owned()]
+    });
+    let machines = table(["MACHINE", "IP", "SUBNET", "TUNNEL"], machines.collect());
+    Ok(format!("{machines}\n{}", table(["UNIT", "ADDRESS", "SERVICE ADDRESS", "STATE"], replicas.collect())))
+}
+
+fn table(header: [&str; 4], mut rows: Vec<[String; 4]>) -> String {
+    rows.sort();
+    rows.insert(0, header.map(str::to_owned));
+    let [x, y, z] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    rows.iter().map(|[a, b, c, d]| format!("{a:x$}  {b:y$}  {c:z$}  {d}\n")).collect()
+}

@@ -1,0 +1,233 @@
+//! Mirrors the records from the store, and publishes this machine's.
+
+use std::{convert::Infallible, time::Duration};
+
+use futures_util::{FutureExt, StreamExt, stream};
+use proa_etcd_api::{
+    etcdserverpb::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+    },
+    mvccpb::event::EventType,
+};
+use proa_etcd_client::{Client, Timeouts, Watch, WatchItem, prefix_range};
+use proa_network_model::{
+    publish::{self, Desired, Expiry, Transaction},
+    range::Subnet,
+    records::{Cluster, PREFIX},
+};
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval, sleep, timeout},
+};
+
+use crate::{Error, config::Config};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
+/// Small, because a service's record includes its history.
+const PAGE_RECORDS: i64 = 100;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+type Changes = stream::Select<Watch, Watch>;
+
+/// The daemon's side of the task that talks to the store.
+pub struct Store {
+    /// The records to publish.
+    pub desired: watch::Sender<Desired>,
+    /// The records of other machines to delete.
+    pub expired: watch::Sender<Vec<(Subnet, Expiry)>>,
+    /// The current records; `None` while the store is unavailable.
+    pub cluster: watch::Receiver<Option<Cluster>>,
+}
+
+struct Task {
+    client: Client,
+    fleet_prefix: String,
+    request_timeout: Duration,
+    desired: watch::Receiver<Desired>,
+    expired: watch::Receiver<Vec<(Subnet, Expiry)>>,
+    cluster: watch::Sender<Option<Cluster>>,
+}
+
+impl Store {
+    pub fn start(config: &Config, desired: Desired) -> Result<Self, Error> {
+        let fleet = &config.fleet;
+        let timeouts = Timeouts { connect: CONNECT_TIMEOUT, request: fleet.request_timeout };
+        let client = match fleet.etcd_tls.clone() {
+            None => Client::with_timeouts(&fleet.etcd_servers, timeouts),
+            Some(files) => Client::with_tls(&fleet.etcd_servers, timeouts, files),
+        };
+        let (sender, cluster) = watch::channel(None);
+        let store = Self { desired: watch::Sender::new(desired), expired: watch::Sender::default(), cluster };
+        let task = Task {
+            client: client.map_err(|error| Error::Refused(error.to_string()))?.falling_back(),
+            fleet_prefix: format!("{}/", fleet.key_prefix.strip_suffix('/').unwrap_or(&fleet.key_prefix)),
+            request_timeout: fleet.request_timeout,
+            desired: store.desired.subscribe(),
+            expired: store.expired.subscribe(),
+            cluster: sender,
+        };
+        tokio::spawn(task.run());
+        Ok(store)
+    }
+}
+
+impl Task {
+    async fn run(mut self) {
+        for attempt in 0_u64.. {
+            let Err(error) = self.follow().await;
+            if self.cluster.send_replace(None).is_some() || attempt == 0 {
+                tracing::warn!("cannot synchronize with the store; keeping the current routes: {error}");
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&mut self) -> Result<Infallible, Failure> {
+        let mut cluster = Cluster::default();
+        let services = format!("{}services/", self.fleet_prefix);
+        let (own, loaded) = self.load(PREFIX, &mut cluster).await?;
+        let mut changes = stream::select(own, self.load(&services, &mut cluster).await?.0);
+        cluster.revision = loaded;
+        let mut maintenance = interval(MAINTENANCE_INTERVAL);
+        maintenance.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            while let Some(item) = changes.next().now_or_never() {
+                self.record(item, &mut cluster)?;
+            }
+            if self.cluster.borrow().as_ref() != Some(&cluster) {
+                self.cluster.send_replace(Some(cluster.clone()));
+            }
+            let transaction = publish::plan(&self.desired.borrow_and_update(), &cluster);
+            if !transaction.writes.is_empty() {
+                self.write(transaction, &mut changes, &mut cluster).await?;
+                continue;
+            }
+            tokio::select! {
+                item = changes.next() => self.record(item, &mut cluster)?,
+                changed = self.desired.changed() => changed?,
+                _ = maintenance.tick() => self.maintain(&cluster).await?,
+            }
+        }
+    }
+
+    /// Reads a prefix. Returns the watch that continues it, and the revision that was read.
+    async fn load(&self, prefix: &str, cluster: &mut Cluster) -> Result<(Watch, i64), Failure> {
+        let (start, end) = prefix_range(prefix.as_bytes());
+        let (key, range_end) = (start.clone(), end.clone());
+        let mut request = RangeRequest { key, range_end, limit: PAGE_RECORDS, ..Default::default() };
+        loop {
+            let page = self.client.range(request.clone()).await?;
+            if request.revision == 0 {
+                request.revision = page.header.map_or(0, |header| header.revision);
+            }
+            for record in &page.kvs {
+                self.update(cluster, &record.key, Some(&record.value), record.mod_revision);
+                request.key = [&record.key[..], b"\0"].concat().into();
+            }
+            if !page.more {
+                return Ok((self.client.watch(start, end, request.revision + 1), request.revision));
+            }
+        }
+    }
+
+    fn record(&self, item: Option<WatchItem>, cluster: &mut Cluster) -> Result<(), Failure> {
+        let events = match item {
+            Some(WatchItem::Events { events, .. }) => events,
+            Some(WatchItem::Begun { .. } | WatchItem::Progress { .. }) => return Ok(()),
+            Some(WatchItem::Refused(error)) => return Err(error.into()),
+            Some(WatchItem::Compacted { .. }) | None => return Err("the watch has missed events".into()),
+        };
+        for event in events {
+            let Some(record) = &event.kv else { continue };
+            let value = (event.r#type() == EventType::Put).then_some(&record.value[..]);
+            self.update(cluster, &record.key, value, record.mod_revision);
+        }
+        Ok(())
+    }
+
+    fn update(&self, cluster: &mut Cluster, key: &[u8], value: Option<&[u8]>, revision: i64) {
+        let key = String::from_utf8_lossy(key);
+        let own = key.strip_prefix(PREFIX);
+        if own.is_some() {
+            cluster.revision = cluster.revision.max(revision);
+            cluster.last_change = cluster.last_change.max(revision);
+        }
+        if let Err(error) = cluster.update(own.or(key.strip_prefix(&self.fleet_prefix)).unwrap_or(""), value)
+        {
+            tracing::warn!("ignoring the invalid record {key:?}: {error}");
+        }
+    }
+
+    /// Commits a transaction, and waits for its events or for those of the write that preceded it.
+    async fn write(
+        &self,
+        transaction: Transaction,
+        changes: &mut Changes,
+        cluster: &mut Cluster,
+    ) -> Result<(), Failure> {
+        let has_put = transaction.writes.iter().any(|(_, value)| value.is_some());
+        let response = self.client.txn(self.encode(transaction, cluster)).await?;
+        let written =
+            response.header.filter(|_| response.succeeded && has_put).map_or(0, |header| header.revision);
+        loop {
+            let item =
+                timeout(self.request_timeout, changes.next()).await.map_err(|_| "the watch has stalled")?;
+            self.record(item, cluster)?;
+            if cluster.revision >= written {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Detects a store that was restored from a snapshot, and deletes expired records.
+    async fn maintain(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let response = self.client.range(RangeRequest { key: PREFIX.into(), ..Default::default() }).await?;
+        if response.header.is_some_and(|header| header.revision < cluster.revision) {
+            return Err("the store's revision has decreased".into());
+        }
+        let expired = self.expired.borrow().clone();
+        for (subnet, expiry) in expired {
+            let transaction = publish::plan_expiry(subnet, expiry, cluster);
+            if !transaction.writes.is_empty() {
+                self.client.txn(self.encode(transaction, cluster)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn encode(&self, transaction: Transaction, cluster: &Cluster) -> TxnRequest {
+        let written_before = |(key, range_end), revision| Compare {
+            result: CompareResult::Less.into(),
+            target: CompareTarget::Mod.into(),
+            key,
+            range_end,
+            target_union: Some(TargetUnion::ModRevision(revision)),
+        };
+        let unchanged = transaction.unchanged.iter().map(|prefix| {
+            written_before(prefix_range(format!("{PREFIX}{prefix}").as_bytes()), cluster.revision + 1)
+        });
+        let unregistered = transaction
+            .unregistered
+            .iter()
+            .map(|key| written_before((format!("{}{key}", self.fleet_prefix).into(), Default::default()), 1));
+        let success = transaction.writes.into_iter().map(|(key, value)| {
+            let key = format!("{PREFIX}{key}").into();
+            let request = match value {
+                Some(value) => {
+                    Request::RequestPut(PutRequest { key, value: value.into(), ..Default::default() })
+                }
+                None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+            };
+            RequestOp { request: Some(request) }
+        });
+        TxnRequest {
+            compare: unchanged.chain(unregistered).collect(),
+            success: success.collect(),
+            failure: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The messages on netd's control socket: one line of JSON in each direction.
+
+use std::net::Ipv4Addr;
+
+use proa_fleet_model::service::name::Name;
+use serde::{Deserialize, Serialize};
+
+use crate::records::{Health, Service};
+
+/// A request to netd.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Assigns an address to a replica.
+    Attach {
+        /// The replica's unit.
+        unit: String,
+        /// Its service.
+        service: Name,
+        /// Its configuration.
+        definition: Service,
+    },
+    /// Changes a replica's readiness.
+    SetHealth {
+        /// The replica's unit.
+        unit: String,
+        /// The new readiness.
+        health: Health,
+    },
+    /// Releases a replica's address.
+    Detach {
+        /// The replica's unit.
+        unit: String,
+    },
+    /// Returns the machine's own [`Interface`].
+    Gateway,
+}
+
+/// netd's response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Response {
+    /// The assigned address.
+    Attached(Interface),
+    /// Success.
+    Done,
+    /// Failure, with its cause.
+    Refused(String),
+}
+
+/// The configuration of an interface in the service network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interface {
+    /// Its address.
+    pub address: Ipv4Addr,
+    /// The DNS server.
+    pub dns: Ipv4Addr,
+    /// The largest packet that fits into the tunnels, in bytes.
+    pub mtu: u32,
+}

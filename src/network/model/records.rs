@@ -1,0 +1,138 @@
+//! netd's records in the store, as JSON under [`PREFIX`].
+//!
+//! | Key | Value | Writer |
+//! |---|---|---|
+//! | `subnets/<network address>` | [`Machine`] | that machine |
+//! | `endpoints/<machine>/<unit>` | [`Endpoint`] | that machine |
+//! | `addresses/<service>` | the offset of the service address in the range | any machine |
+//!
+//! No record has a lease: an outage of the store or of netd must not remove a route.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use proa_fleet_model::service::{name::Name, network::Network};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::range::{Range, Subnet};
+
+/// The prefix of all of netd's keys.
+pub const PREFIX: &str = "/proa/network/";
+
+/// The owner of a subnet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Machine {
+    /// The machine ID.
+    pub id: String,
+    /// The outer address of its tunnels.
+    pub address: IpAddr,
+    /// Its `network.range`.
+    pub range: Range,
+    /// Its WireGuard public key in base64, which is new after each boot.
+    pub public_key: Option<String>,
+    /// Whether it exchanges unencrypted traffic.
+    pub allows_cleartext: bool,
+    /// One HMAC of its ID and public key for each cluster key that it has.
+    pub tags: Vec<String>,
+}
+
+/// The part of fleetd's service record that netd reads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// The stack.
+    pub stack: Name,
+    /// Networks, names and ports.
+    #[serde(default)]
+    pub network: Network,
+}
+
+/// A replica's readiness for traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// Starting, or failing its health check.
+    Unhealthy,
+    /// Ready.
+    Healthy,
+    /// About to stop.
+    Draining,
+}
+
+/// An attached replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// Its address.
+    pub address: Ipv4Addr,
+    /// Its readiness.
+    pub health: Health,
+    /// Its service.
+    pub service: Name,
+    /// The configuration of the version that it runs.
+    pub definition: Service,
+}
+
+/// The endpoints of one machine, by unit name.
+pub type Endpoints = BTreeMap<String, Endpoint>;
+
+/// A copy of the records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// The store revision up to which all changes under [`PREFIX`] are included.
+    pub revision: i64,
+    /// The revision of the latest known change under [`PREFIX`]. Every machine's `revision` will reach it.
+    pub last_change: i64,
+    /// The owners of the subnets.
+    pub subnets: BTreeMap<Subnet, Machine>,
+    /// The endpoints by machine ID.
+    pub endpoints: BTreeMap<String, Endpoints>,
+    /// The offsets of the service addresses.
+    pub addresses: BTreeMap<Name, u32>,
+    /// fleetd's services.
+    pub services: BTreeMap<Name, Service>,
+}
+
+impl Cluster {
+    /// Records a put, or a delete if `value` is `None`. `key` has no prefix. Unknown keys are ignored,
+    /// because a later release may add some.
+    ///
+    /// # Errors
+    /// If the record is invalid. It then counts as absent.
+    pub fn update(&mut self, key: &str, value: Option<&[u8]>) -> serde_json::Result<()> {
+        match key.split('/').collect::<Vec<_>>()[..] {
+            ["subnets", subnet] => set(&mut self.subnets, subnet, value),
+            ["addresses", service] => set(&mut self.addresses, service, value),
+            ["services", service] => set(&mut self.services, service, value),
+            ["endpoints", machine, unit] => {
+                let endpoints = self.endpoints.entry(machine.to_owned()).or_default();
+                let result = set(endpoints, unit, value);
+                if endpoints.is_empty() {
+                    self.endpoints.remove(machine);
+                }
+                result
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The stored endpoints of a machine.
+    pub fn endpoints_of(&self, machine: &str) -> &Endpoints {
+        static NONE: Endpoints = Endpoints::new();
+        self.endpoints.get(machine).unwrap_or(&NONE)
+    }
+}
+
+fn set<K: Ord + DeserializeOwned, V: DeserializeOwned>(
+    map: &mut BTreeMap<K, V>,
+    key: &str,
+    value: Option<&[u8]>,
+) -> serde_json::Result<()> {
+    let key = serde_json::from_value(key.into())?;
+    map.remove(&key);
+    if let Some(value) = value {
+        map.insert(key, serde_json::from_slice(value)?);
+    }
+    Ok(())
+}

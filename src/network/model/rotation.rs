@@ -1,0 +1,129 @@
+//! The replicas that receive new connections, and the tracked connections that a change invalidates.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+};
+
+use proa_fleet_model::service::network::Protocol;
+
+use crate::{
+    range::{Range, Subnet},
+    records::{Endpoint, Health},
+    state::State,
+};
+
+/// A published port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Listener {
+    /// The machine's address, or `None` for all of them.
+    pub address: Option<Ipv4Addr>,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The port number.
+    pub port: u16,
+}
+
+/// The backends of each service address and published port on one machine. No set is empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rotation {
+    /// The backends by service address.
+    pub services: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>,
+    /// The backends by published port.
+    pub ports: BTreeMap<Listener, BTreeSet<SocketAddrV4>>,
+    /// Each endpoint's address, and whether its machine is reachable.
+    endpoints: BTreeMap<Ipv4Addr, bool>,
+    range: Range,
+}
+
+/// An entry of the kernel's connection tracking table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flow {
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The address that the client used.
+    pub destination: SocketAddrV4,
+    /// The destination after NAT.
+    pub backend: SocketAddrV4,
+    /// Whether the backend has sent a packet.
+    pub has_reply: bool,
+}
+
+/// Only the replicas of the first tier that has any receive traffic.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    Healthy,
+    Unhealthy,
+    /// Better than a refusal: the client's retransmissions outlast a short network failure.
+    Unreachable,
+}
+
+type Candidates<K, B> = BTreeMap<K, BTreeMap<Tier, BTreeSet<B>>>;
+
+fn tier(state: &State, endpoint: &Endpoint) -> Option<Tier> {
+    match (endpoint.health, state.is_reachable(endpoint.address)) {
+        (Health::Draining, _) => None,
+        (Health::Healthy, true) => Some(Tier::Healthy),
+        (Health::Unhealthy, true) => Some(Tier::Unhealthy),
+        (Health::Healthy | Health::Unhealthy, false) => Some(Tier::Unreachable),
+    }
+}
+
+fn best<K: Ord, B>(candidates: Candidates<K, B>) -> BTreeMap<K, BTreeSet<B>> {
+    candidates.into_iter().filter_map(|(key, mut tiers)| Some((key, tiers.pop_first()?.1))).collect()
+}
+
+impl Rotation {
+    /// Chooses the backends.
+    pub fn choose(state: &State) -> Self {
+        let (mut services, mut ports) = (Candidates::new(), Candidates::new());
+        let mut endpoints = BTreeMap::new();
+        for (_, endpoint) in state.all_endpoints() {
+            endpoints.insert(endpoint.address, state.is_reachable(endpoint.address));
+            let Some(tier) = tier(state, endpoint) else { continue };
+            if let Some(address) = state.service_address(&endpoint.service) {
+                services.entry(address).or_default().entry(tier).or_default().insert(endpoint.address);
+            }
+            let is_local = Subnet::of(endpoint.address) == state.subnet;
+            for port in endpoint.definition.network.ports.iter().filter(|port| is_local || !port.local) {
+                let address = match port.address.filter(|address| !address.is_unspecified()) {
+                    None => None,
+                    Some(IpAddr::V4(address)) => Some(address),
+                    // `State::attach` refuses all but `::1`.
+                    Some(IpAddr::V6(_)) => Some(Ipv4Addr::LOCALHOST),
+                };
+                let listener = Listener { address, protocol: port.protocol, port: port.published };
+                let backend = SocketAddrV4::new(endpoint.address, port.target);
+                ports.entry(listener).or_default().entry(tier).or_default().insert(backend);
+            }
+        }
+        Self { services: best(services), ports: best(ports), endpoints, range: state.machine.range }
+    }
+
+    /// Whether a flow must be deleted, so that its next packet selects a backend again. `local` lists the
+    /// machine's addresses.
+    ///
+    /// An established TCP connection stays for as long as its replica exists. UDP has no end of connection,
+    /// so a client with a fixed source port would never leave its first backend.
+    pub fn is_stale(&self, flow: &Flow, local: &[IpAddr]) -> bool {
+        let (destination, backend) = (*flow.destination.ip(), *flow.backend.ip());
+        let listener = |address| Listener { address, protocol: flow.protocol, port: flow.destination.port() };
+        let port = self.ports.get(&listener(Some(destination))).or_else(|| self.ports.get(&listener(None)));
+        let service = self.services.get(&destination);
+        if flow.destination == flow.backend {
+            // The flow started while there was no backend or no rule.
+            let is_published = port.is_some() && local.contains(&destination.into());
+            return !flow.has_reply && (is_published || service.is_some() || destination == self.range.dns());
+        }
+        if !self.range.network().contains(&backend) || Subnet::of(backend).flannel().contains(&backend) {
+            return false;
+        }
+        let is_in_rotation = service.is_some_and(|backends| backends.contains(&backend))
+            || port.is_some_and(|backends| backends.contains(&flow.backend));
+        match (flow.protocol, self.endpoints.get(&backend)) {
+            (_, None) => true,
+            (Protocol::Udp, Some(_)) => !is_in_rotation,
+            (Protocol::Tcp, Some(is_reachable)) => !is_in_rotation && !is_reachable && !flow.has_reply,
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The nftables rules for load balancing, published ports and isolation.
+//!
+//! A connection is authorized by the machine on which it enters the service network, so traffic from the
+//! tunnel is trusted. Rules contain only numbers and hashes, never a user's text.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use proa_fleet_model::service::network::Protocol;
+use sha1::{Digest, Sha1};
+
+use crate::{
+    CONFIRMATION_PORT, DNS_PORT, FLANNEL_INTERFACE as FLANNEL, INTERFACE_PREFIX, VETH_PREFIX as VETH,
+    VXLAN_INTERFACE as VXLAN, VXLAN_PORT, WIREGUARD_INTERFACE as WIREGUARD,
+    nftables::Table,
+    range::MARK_BIT,
+    rotation::Rotation,
+    state::{State, Tunnel},
+};
+
+/// Completes a match of an address in the last /26 of a subnet.
+const IN_FLANNEL: &str = "& 0.0.0.192 == 0.0.0.192";
+
+macro_rules! rules {
+    ($($rule:literal),* $(,)?) => { vec![$(format!($rule)),*] };
+}
+
+/// The table of one machine.
+pub fn plan(state: &State, rotation: &Rotation) -> Table {
+    let mut table = Table::default();
+    backends(&mut table, rotation);
+    destination_nat(&mut table, state);
+    source_nat(&mut table, state);
+    return_path(&mut table, state);
+    networks(&mut table, state);
+    forward_filter(&mut table, state);
+    input_filter(&mut table, state);
+    table
+}
+
+/// Each rule takes its share of the connections that the earlier rules have left.
+fn round_robin(condition: &str, backends: &BTreeSet<impl Display>) -> Vec<String> {
+    let rules = backends.iter().enumerate().map(|(index, backend)| match backends.len() - index {
+        1 => format!("{condition}dnat to {backend}"),
+        remaining => format!("{condition}numgen inc mod {remaining} 0 dnat to {backend}"),
+    });
+    rules.collect()
+}
+
+fn backends(table: &mut Table, rotation: &Rotation) {
+    for (address, backends) in &rotation.services {
+        table.chain(&format!("service-{address}"), round_robin("", backends));
+    }
+    let services = rotation.services.keys().map(|address| format!("{address} : goto service-{address}"));
+    table.set("services", "ipv4_addr : verdict", services);
+
+    let (mut ports, mut bound_ports) = (Vec::new(), Vec::new());
+    for (listener, backends) in &rotation.ports {
+        let protocol = match listener.protocol {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+        };
+        let port = listener.port;
+        let chain = format!("port-{}-{protocol}-{port}", listener.address.unwrap_or(Ipv4Addr::UNSPECIFIED));
+        table.chain(&chain, round_robin(&format!("meta l4proto {protocol} "), backends));
+        match listener.address {
+            Some(address) => bound_ports.push(format!("{address} . {protocol} . {port} : goto {chain}")),
+            None => ports.push(format!("{protocol} . {port} : goto {chain}")),
+        }
+    }
+    table.set("ports", "inet_proto . inet_service : verdict", ports);
+    table.set("bound-ports", "ipv4_addr . inet_proto . inet_service : verdict", bound_ports);
+}
+
+fn destination_nat(table: &mut Table, state: &State) {
+    let dns = state.machine.range.dns();
+    let published =
+        rules!["ip daddr . meta l4proto . th dport vmap @bound-ports", "meta l4proto . th dport vmap @ports"];
+    table.chain("published", published);
+    let store = rules![
+        "fib daddr type local tcp dport 2379 dnat to 127.0.0.1:2379",
+        "fib daddr type local tcp dport 4001 dnat to 127.0.0.1:2379",
+    ];
+    table.chain("store", store);
+    let prerouting = rules![
+        "iifname \"{VETH}*\" ip daddr {dns} udp dport 53 dnat to 127.0.0.1:{DNS_PORT}",
+        "iifname \"{VETH}*\" ip daddr {dns} tcp dport 53 dnat to 127.0.0.1:{DNS_PORT}",
+        "iifname \"{VETH}*\" ip daddr vmap @services",
+        "iifname \"{VETH}*\" jump store",
+        "iifname {FLANNEL} jump store",
+        "fib daddr type local goto published",
+    ];
+    table.base_chain("nat-prerouting", "nat hook prerouting priority -105", prerouting);
+    let output = rules!["ip daddr vmap @services", "fib daddr type local goto published"];
+    table.base_chain("nat-output", "nat hook output priority -105", output);
+}
+
+fn source_nat(table: &mut Table, state: &State) {
+    let (range, subnet, gateway) = (state.machine.range, state.subnet.network(), state.subnet.gateway());
+    let machines = state.cluster.subnets.values().map(|machine| machine.address).filter(IpAddr::is_ipv4);
+    table.set("machines", "ipv4_addr", machines);
+    let hairpin = state.endpoints.values().map(|endpoint| format!("{0} . {0}", endpoint.address));
+    table.set("hairpin", "ipv4_addr . ipv4_addr", hairpin);
+    let rules = rules![
+        "ip saddr {subnet} ip daddr != {range} masquerade",
+        // The receiver would drop these sources, because they may be its own addresses.
+        "ip saddr . ip daddr @hairpin snat to {gateway}",
+        "oifname \"{VETH}*\" ip saddr 127.0.0.0/8 snat to {gateway}",
+        "oifname {VXLAN} fib saddr type local snat to {gateway}",
+        "oifname {VXLAN} ip saddr @machines snat to {gateway}",
+        // Preempts podman's masquerading of the flannel bridge.
+        "oifname {VXLAN} ip saddr {subnet} snat to ip saddr",
+    ];
+    table.base_chain("nat-postrouting", "nat hook postrouting priority 95", rules);
+}
+
+/// An outside client keeps its address, so replies are routed by mark to the machine that did the DNAT.
+fn return_path(table: &mut Table, state: &State) {
+    let range = state.machine.range;
+    let marks = state.connected().map(|subnet| {
+        format!("{} : {:#x}", subnet.mac().map(|byte| format!("{byte:02x}")).join(":"), subnet.mark())
+    });
+    table.set("return-marks", "ether_addr : mark", marks);
+    let rules = rules![
+        "iifname {VXLAN} ip saddr != {range} ct direction original ct mark set ether saddr map @return-marks",
+        "iifname \"{VETH}*\" ct mark & {MARK_BIT:#x} != 0 meta mark set ct mark",
+    ];
+    table.base_chain("return-path", "filter hook prerouting priority -150", rules);
+}
+
+/// One set for each network with a local member, and one chain for each local replica.
+fn networks(table: &mut Table, state: &State) {
+    let local = state.endpoints.values().flat_map(|endpoint| endpoint.definition.network.networks.keys());
+    let mut members: BTreeMap<_, Vec<Ipv4Addr>> = local.map(|name| (name, Vec::new())).collect();
+    let replicas = state.all_endpoints().map(|(_, endpoint)| (Some(endpoint.address), &endpoint.definition));
+    let services = state.definitions().map(|(name, definition)| (state.service_address(name), definition));
+    for (address, definition) in replicas.chain(services) {
+        for name in definition.network.networks.keys() {
+            members.entry(name).and_modify(|members| members.extend(address));
+        }
+    }
+    let set = |name: &String| format!("network-{:x}", Sha1::digest(name));
+    for (name, members) in members {
+        table.set(&set(name), "ipv4_addr", members);
+    }
+    let (mut chains, mut external) = (Vec::new(), Vec::new());
+    for endpoint in state.endpoints.values() {
+        let (address, networks) = (endpoint.address, &endpoint.definition.network.networks);
+        let rules = networks.keys().map(|name| format!("ct original ip daddr @{} accept", set(name)));
+        table.chain(&format!("replica-{address}"), rules.collect());
+        chains.push(format!("{address} : jump replica-{address}"));
+        external.extend(networks.values().any(|network| !network.internal).then_some(address));
+    }
+    table.set("replicas", "ipv4_addr : verdict", chains);
+    table.set("external", "ipv4_addr", external);
+}
+
+fn forward_filter(table: &mut Table, state: &State) {
+    let (range, services) = (state.machine.range, state.machine.range.services());
+    table.chain("refuse", rules!["meta l4proto tcp reject with tcp reset", "reject"]);
+    let authorize = rules![
+        // The outer packet would inherit the mark and be routed into the tunnel again.
+        "meta mark & {MARK_BIT:#x} != 0 meta mark set 0",
+        "ct state established,related accept",
+        "ct state invalid drop",
+        // A service without backends.
+        "ip daddr {services} goto refuse",
+        "iifname {VXLAN} oifname \"{VETH}*\" accept",
+        "iifname {VXLAN} oifname {FLANNEL} accept",
+        "iifname {VXLAN} goto refuse",
+        "iifname \"{VETH}*\" ip saddr vmap @replicas",
+        "iifname \"{VETH}*\" ip saddr != @external goto refuse",
+        // Published ports.
+        "ct status dnat ct original ip daddr != {services} accept",
+        "iifname {FLANNEL} ip daddr {IN_FLANNEL} accept",
+        "iifname docker0 oifname {FLANNEL} accept",
+        "ip daddr {range} goto refuse",
+        "iifname \"{VETH}*\" oifname docker0 goto refuse",
+        "iifname \"{VETH}*\" oifname \"podman*\" goto refuse",
+    ];
+    table.chain("authorize", authorize);
+    let forward = rules![
+        // Masquerading would make a container's packet look like this machine's tunnel.
+        "udp dport {VXLAN_PORT} ip daddr @cleartext ct direction original drop",
+        "iifname \"{INTERFACE_PREFIX}*\" goto authorize",
+        "oifname \"{INTERFACE_PREFIX}*\" goto authorize",
+    ];
+    table.base_chain("filter-forward", "filter hook forward priority -5", forward);
+}
+
+fn input_filter(table: &mut Table, state: &State) {
+    let range = state.machine.range;
+    let cleartext = state.peers.values().filter_map(|tunnel| match tunnel {
+        Tunnel::Cleartext(address) => Some(address),
+        Tunnel::WireGuard(..) | Tunnel::Blocked(_) => None,
+    });
+    table.set("cleartext", "ipv4_addr", cleartext);
+    let spoofing = rules![
+        "iifname lo accept",
+        // The interfaces have route_localnet set.
+        "ip saddr 127.0.0.0/8 drop",
+        "ip daddr 127.0.0.0/8 drop",
+        "iifname \"{VETH}*\" fib saddr . iif oif missing drop",
+        "iifname {FLANNEL} fib saddr . iif oif missing drop",
+        "iifname != \"{INTERFACE_PREFIX}*\" ip saddr {range} drop",
+    ];
+    table.base_chain("anti-spoofing", "filter hook prerouting priority -300", spoofing);
+    let mut tunnel = rules!["iifname {WIREGUARD} accept"];
+    if let IpAddr::V4(own) = state.machine.address {
+        tunnel.extend(rules!["ip saddr @cleartext ip daddr {own} fib saddr . iif oif exists accept"]);
+    }
+    tunnel.extend(rules!["drop"]);
+    table.chain("from-tunnel", tunnel);
+    let input = rules![
+        "udp dport {VXLAN_PORT} goto from-tunnel",
+        "udp dport {CONFIRMATION_PORT} iifname != {VXLAN} drop",
+        "iifname != \"{VETH}*\" accept",
+        "ct state established,related accept",
+        "ip daddr 127.0.0.1 th dport {DNS_PORT} accept",
+        "ip saddr != @external goto refuse",
+    ];
+    table.base_chain("filter-input", "filter hook input priority -5", input);
+}

@@ -1,0 +1,170 @@
+//! Everything that one machine's network configuration is computed from.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
+
+use proa_fleet_model::service::{
+    name::Name,
+    network::{Protocol, PublishedPort},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    DNS_PORT, WIREGUARD_PORT,
+    range::{REPLICA_HOSTS, Subnet},
+    records::{Cluster, Endpoint, Endpoints, Health, Machine, Service},
+};
+
+/// The state of netd. A copy in `/run` lets it restart without the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    /// This machine.
+    pub machine: Machine,
+    /// Its subnet.
+    pub subnet: Subnet,
+    /// Its endpoints, which may be newer than their records.
+    pub endpoints: Endpoints,
+    /// The last known records.
+    pub cluster: Cluster,
+    /// The other machines.
+    pub peers: BTreeMap<Subnet, Tunnel>,
+    /// The machines that do not respond to probes.
+    pub unreachable: BTreeSet<Subnet>,
+}
+
+/// The transport to another machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Tunnel {
+    /// VXLAN inside WireGuard, with the peer's address and public key.
+    WireGuard(IpAddr, String),
+    /// Plain VXLAN.
+    Cleartext(Ipv4Addr),
+    /// None, with the reason.
+    Blocked(String),
+}
+
+impl Tunnel {
+    /// Chooses the transport between two machines. Both come to the same result.
+    pub fn choose(own: &Machine, peer: &Machine) -> Self {
+        if own.range != peer.range {
+            return Self::Blocked(format!("its network.range is {}; expected {}", peer.range, own.range));
+        }
+        if let (Some(_), Some(key)) = (&own.public_key, &peer.public_key) {
+            return Self::WireGuard(peer.address, key.clone());
+        }
+        if !own.allows_cleartext || !peer.allows_cleartext {
+            let which = if own.public_key.is_none() { "this" } else { "that" };
+            return Self::Blocked(format!(
+                "a cluster with a key requires WireGuard, which is missing or disabled on {which} machine; \
+                 to allow unencrypted traffic, set network.encryption=off on all machines"
+            ));
+        }
+        match (own.address, peer.address) {
+            (IpAddr::V4(_), IpAddr::V4(address)) => Self::Cleartext(address),
+            _ => Self::Blocked("a tunnel over IPv6 requires WireGuard".to_owned()),
+        }
+    }
+
+    /// The destination of VXLAN packets for the peer that owns `subnet`.
+    pub fn destination(&self, subnet: Subnet) -> Option<Ipv4Addr> {
+        match self {
+            Self::WireGuard(..) => Some(subnet.wireguard()),
+            Self::Cleartext(address) => Some(*address),
+            Self::Blocked(_) => None,
+        }
+    }
+}
+
+impl State {
+    /// The state of a machine without replicas.
+    pub fn new(machine: Machine, subnet: Subnet, cluster: Cluster) -> Self {
+        let (endpoints, peers, unreachable) = Default::default();
+        Self { machine, subnet, endpoints, cluster, peers, unreachable }
+    }
+
+    /// The other machines to which there is a tunnel.
+    pub fn connected(&self) -> impl Iterator<Item = Subnet> {
+        self.peers.iter().filter_map(|(subnet, tunnel)| tunnel.destination(*subnet).map(|_| *subnet))
+    }
+
+    /// The endpoints of this machine and of the connected ones, with their unit names.
+    pub fn all_endpoints(&self) -> impl Iterator<Item = (&String, &Endpoint)> {
+        let remote = self.connected().filter_map(|subnet| {
+            let endpoints = self.cluster.endpoints_of(&self.cluster.subnets.get(&subnet)?.id);
+            Some(endpoints.iter().filter(move |(_, endpoint)| Subnet::of(endpoint.address) == subnet))
+        });
+        self.endpoints.iter().chain(remote.flatten())
+    }
+
+    /// Each service's current configuration, and those that its replicas run.
+    pub fn definitions(&self) -> impl Iterator<Item = (&Name, &Service)> {
+        let running = self.all_endpoints().map(|(_, endpoint)| (&endpoint.service, &endpoint.definition));
+        self.cluster.services.iter().chain(running)
+    }
+
+    /// Whether the machine that owns `address` responds to probes.
+    pub fn is_reachable(&self, address: Ipv4Addr) -> bool {
+        !self.unreachable.contains(&Subnet::of(address))
+    }
+
+    /// The address of a service.
+    pub fn service_address(&self, service: &Name) -> Option<Ipv4Addr> {
+        self.machine.range.service_address(*self.cluster.addresses.get(service)?)
+    }
+
+    /// Adds an endpoint that is not yet healthy. A unit keeps the address that the store has for it, so
+    /// other machines still reach a replica that restarts while the store is down.
+    ///
+    /// # Errors
+    /// If a port cannot be published or the subnet is full.
+    pub fn attach(&mut self, unit: &str, service: Name, definition: Service) -> Result<Ipv4Addr, String> {
+        definition.network.ports.iter().try_for_each(check_port)?;
+        let stored = self.cluster.endpoints_of(&self.machine.id);
+        let (same, others): (Vec<_>, Vec<_>) =
+            self.endpoints.iter().chain(stored).partition(|(name, _)| *name == unit);
+        let previous = same.iter().map(|(_, endpoint)| endpoint.address);
+        let address = previous
+            .filter(|address| Subnet::of(*address) == self.subnet)
+            .chain(self.subnet.replica_addresses(unit))
+            .find(|address| others.iter().all(|(_, endpoint)| endpoint.address != *address))
+            .ok_or_else(|| {
+                format!("this machine has reached its limit of {} replicas", REPLICA_HOSTS.len())
+            })?;
+        self.endpoints
+            .insert(unit.to_owned(), Endpoint { address, health: Health::Unhealthy, service, definition });
+        Ok(address)
+    }
+
+    /// Changes an endpoint's health. Draining is final, so that a late health check cannot undo it.
+    ///
+    /// # Errors
+    /// If the unit is not attached.
+    pub fn set_health(&mut self, unit: &str, health: Health) -> Result<(), String> {
+        let missing = || format!("{unit} is not attached to the service network");
+        let endpoint = self.endpoints.get_mut(unit).ok_or_else(missing)?;
+        if endpoint.health != Health::Draining {
+            endpoint.health = health;
+        }
+        Ok(())
+    }
+
+    /// Whether the store has the unit's current endpoint.
+    pub fn is_published(&self, unit: &str) -> bool {
+        self.endpoints.get(unit) == self.cluster.endpoints_of(&self.machine.id).get(unit)
+    }
+}
+
+fn check_port(port: &PublishedPort) -> Result<(), String> {
+    let reason = match (port.published, port.protocol, port.address) {
+        (WIREGUARD_PORT..=DNS_PORT, Protocol::Udp, _) | (DNS_PORT, Protocol::Tcp, _) => {
+            "the service network uses it"
+        }
+        (_, _, Some(IpAddr::V6(address))) if !address.is_unspecified() && !address.is_loopback() => {
+            "expected an IPv4 address"
+        }
+        _ => return Ok(()),
+    };
+    Err(format!("cannot publish port {}: {reason}", port.published))
+}

@@ -1,0 +1,100 @@
+//! The names that the replicas of one machine can resolve.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
+
+use proa_fleet_model::service::network::Network;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    records::{Health, Service},
+    state::State,
+};
+
+/// The DNS server's data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Zone {
+    clients: BTreeMap<Ipv4Addr, Service>,
+    /// Addresses by network, lower-case name and stack.
+    networks: BTreeMap<String, BTreeMap<String, Stacks>>,
+    /// The first three octets of the subnets, reversed as in `in-addr.arpa`.
+    reverse: BTreeSet<String>,
+}
+
+type Stacks = BTreeMap<String, BTreeSet<Ipv4Addr>>;
+
+/// The result of a lookup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    /// The name exists and has these addresses.
+    Addresses(BTreeSet<Ipv4Addr>),
+    /// The name does not exist.
+    Unknown,
+    /// The query goes to these servers, or to the machine's if there are none.
+    Forward(Vec<IpAddr>),
+    /// The client is not a replica.
+    Refused,
+}
+
+impl Zone {
+    /// The zone of one machine.
+    pub fn plan(state: &State) -> Self {
+        let mut zone = Self::default();
+        for endpoint in state.endpoints.values() {
+            zone.clients.insert(endpoint.address, endpoint.definition.clone());
+            let names = endpoint.definition.network.networks.keys();
+            zone.networks.extend(names.map(|name| (name.clone(), BTreeMap::new())));
+        }
+        for (name, definition) in state.definitions() {
+            zone.add("", definition, state.service_address(name));
+            zone.add("tasks.", definition, None);
+        }
+        // Includes unhealthy replicas: members of a clustered application become healthy by finding each other.
+        for (_, endpoint) in state.all_endpoints() {
+            if endpoint.health != Health::Draining && state.is_reachable(endpoint.address) {
+                zone.add("tasks.", &endpoint.definition, Some(endpoint.address));
+            }
+        }
+        let subnets = state.cluster.subnets.keys().map(|subnet| subnet.0.octets());
+        zone.reverse = subnets.map(|[a, b, c, _]| format!("{c}.{b}.{a}.in-addr.arpa")).collect();
+        zone
+    }
+
+    fn add(&mut self, prefix: &str, service: &Service, address: Option<Ipv4Addr>) {
+        let stack = &service.stack;
+        for (network, attachment) in &service.network.networks {
+            let Some(names) = self.networks.get_mut(network) else { continue };
+            for name in &attachment.names {
+                for name in [format!("{prefix}{name}"), format!("{prefix}{name}.{stack}.internal")] {
+                    let stacks = names.entry(name.to_ascii_lowercase()).or_default();
+                    stacks.entry(stack.to_string()).or_default().extend(address);
+                }
+            }
+        }
+    }
+
+    /// Looks up a lower-case name without a final dot. On a shared network, the client's own stack takes
+    /// precedence, because many stacks have a `db`.
+    pub fn resolve(&self, client: Ipv4Addr, name: &str) -> Resolution {
+        let Some(Service { stack, network: Network { networks, dns, .. } }) = self.clients.get(&client)
+        else {
+            return Resolution::Refused;
+        };
+        let found = networks.keys().filter_map(|network| self.networks.get(network)?.get(name)).flatten();
+        let (own, others): (Vec<_>, Vec<_>) = found.partition(|(owner, _)| *owner == stack.as_str());
+        let found = if own.is_empty() { others } else { own };
+        if !found.is_empty() {
+            return Resolution::Addresses(
+                found.into_iter().flat_map(|(_, addresses)| addresses).copied().collect(),
+            );
+        }
+        // Servers look up their clients, and would wait for an upstream server that cannot know them.
+        let is_reverse = name.split_once('.').is_some_and(|(_, parent)| self.reverse.contains(parent));
+        if is_reverse || networks.values().all(|network| network.internal) {
+            return Resolution::Unknown;
+        }
+        Resolution::Forward(dns.clone())
+    }
+}
