@@ -28,6 +28,7 @@ pub mod place;
 pub mod prerequisites;
 pub mod process;
 pub mod publisher;
+pub mod registry;
 pub mod requests;
 pub mod sockets;
 pub mod stand_in;
