@@ -8,6 +8,7 @@ mod docker;
 mod dockerd;
 mod etcd;
 mod etcdctl;
+mod fleet_container;
 mod fleetctl;
 mod fleetd;
 mod init;
@@ -53,6 +54,7 @@ pub const APPLETS: &[&Applet] = &[
     &etcd::APPLET,
     &etcdctl::APPLET,
     &etcdctl::etcdutl::APPLET,
+    &fleet_container::APPLET,
     &fleetctl::APPLET,
     &fleetd::APPLET,
     &init::APPLET,

@@ -16,7 +16,10 @@ mod prune;
 mod recovery;
 mod reserve;
 
+pub use bring::bring;
 pub use door::serve;
 pub use error::Error;
 pub use front::run;
+pub use podman::{STORAGE, podman, records};
 pub use prepare::prepare;
+pub use reserve::{admit, restore_ballast};

@@ -38,6 +38,8 @@ pub fn run(instance: &Instance) -> Vec<UnitOption> {
         option("Service", "ExecStart", format!("{PROGRAM} run %y")),
         option("Service", "ExecStopPost", format!("-{PROGRAM} cleanup %y")),
         option("Service", "SyslogIdentifier", "%N"),
+        // The container's first process decides what the loss of another one means, as in Docker.
+        option("Service", "OOMPolicy", "continue"),
         option("Service", "KillMode", "mixed"),
         option("Service", "TimeoutStartSec", "infinity"),
         option("Service", "TimeoutStopSec", format!("{}ms", stop_ms.saturating_add(STOP_MARGIN_MS))),
@@ -50,6 +52,8 @@ pub fn run(instance: &Instance) -> Vec<UnitOption> {
 /// The unit that pulls a replica's image and reports its digest.
 pub fn pull(instance: &Instance) -> Vec<UnitOption> {
     let mut options = oneshot(&format!("Image pull for {}", instance.service), "pull");
+    // Otherwise a oneshot unit fails when it is stopped.
+    options.push(option("Service", "SuccessExitStatus", "SIGTERM"));
     options.extend(section(instance));
     options
 }

@@ -1,0 +1,56 @@
+//! `fleet-container`: the program that the units of a service run.
+
+use std::{path::Path, process::ExitCode};
+
+use proa_base::usage::{Argument, Usage};
+use proa_fleet_container::{cleanup, pull, remove_volume, run, serve_exec};
+
+use crate::Applet;
+
+/// This applet's row.
+pub const APPLET: Applet = Applet { name: "fleet-container", link: "/usr/bin/fleet-container", main, usage };
+
+fn usage() -> Usage {
+    let unit_file =
+        Argument { help: "a unit file that fleetd has generated", ..Argument::list("UNITFILE")[0] };
+    let command = |name, about| Usage { arguments: vec![unit_file], ..Usage::new(name, about) };
+    let commands = vec![
+        command("run", "Run a replica's container, report its health, and exit with its status."),
+        command("cleanup", "Remove the container and files that a replica has left behind."),
+        command("pull", "Pull a service's image and report its digest."),
+        command("remove-volume", "Delete a named volume or a stack's data directory."),
+        Usage::new("exec", "Serve one fleetctl exec session on the socket passed by systemd."),
+    ];
+    let about = "Run the containers of services. The units that fleetd generates call this command.";
+    Usage { commands, ..Usage::new(APPLET.name, about) }.with_examples(&[
+        "fleet-container run /run/fleet/units/shop-web@7.service",
+        "fleet-container cleanup /run/fleet/units/shop-web@7.service",
+        "fleet-container pull /run/fleet/units/shop-web@7.service",
+        "fleet-container remove-volume /run/fleet/units/remove-data.service",
+        "fleet-container exec",
+    ])
+}
+
+fn main(args: Vec<String>) -> ExitCode {
+    // A machine runs one of these processes for each replica.
+    crate::memory::keep_nothing();
+    let words: Vec<&str> = args.iter().map(String::as_str).collect();
+    let result = match words[..] {
+        ["run", file] => run(Path::new(file)),
+        ["cleanup", file] => cleanup(Path::new(file)).map(|()| 0),
+        ["pull", file] => pull(Path::new(file)).map(|()| 0),
+        ["remove-volume", file] => remove_volume(Path::new(file)).map(|()| 0),
+        ["exec"] => serve_exec().map(|()| 0),
+        [command @ ("run" | "cleanup" | "pull" | "remove-volume"), ..] => {
+            eprintln!("{}: {command} expects exactly one unit file", APPLET.name);
+            return ExitCode::FAILURE;
+        }
+        _ => {
+            let hint =
+                usage().hint(&args, words.first().unwrap_or(&""), "run 'fleet-container --help' for usage");
+            eprintln!("{}: expected a command; {hint}", APPLET.name);
+            return ExitCode::FAILURE;
+        }
+    };
+    result.map_or_else(|error| proa_base::cli::fail(APPLET.name, &error), ExitCode::from)
+}

@@ -1,0 +1,78 @@
+//! The errors of `fleet-container`.
+
+use std::{io, path::Path, path::PathBuf};
+
+use proa_fleet_model::runtime::{arguments::MissingNeighbor, process::UnknownName, variables::BadVariable};
+use proa_fleet_model::service::container::STACKS_DIRECTORY;
+
+/// A failure. No variant contains a confidential value.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A system call failed during the given operation.
+    #[error("cannot {0}")]
+    Io(String, #[source] io::Error),
+    /// A file has invalid content.
+    #[error("cannot use {path}: {1}", path = .0.display())]
+    Invalid(PathBuf, String),
+    /// A podman command failed with the given message.
+    #[error("podman {0} failed: {1}")]
+    Podman(String, String),
+    /// podman could not pull the image, and has logged why.
+    #[error("cannot pull image {0}")]
+    Pull(String),
+    /// The image is absent and may not be pulled.
+    #[error("image {0} is not on this machine and pull_policy is never; load the image or change the policy")]
+    NoImage(String),
+    /// An external volume is absent.
+    #[error("external volume {0} does not exist on this machine; create it with `docker volume create {0}`")]
+    NoVolume(String),
+    /// Data has disappeared.
+    #[error(
+        "{name} was used on this machine but no longer exists; refusing to start with empty data. \
+         Restore it from a backup, or run `{command} {name}` on this machine to start empty"
+    )]
+    Vanished {
+        /// The volume or directory.
+        name: String,
+        /// The command that creates it.
+        command: String,
+    },
+    /// The source is not one that Proa manages.
+    #[error("refusing to remove {0:?}: expected a volume name or a directory under {STACKS_DIRECTORY}")]
+    NotRemovable(String),
+    /// The unit has no container.
+    #[error("unit {0} has no running container")]
+    NoContainer(String),
+    /// The unit has several containers.
+    #[error("unit {0} runs {1} containers; exec requires a unit with exactly one")]
+    ManyContainers(String, usize),
+    /// Container storage is unusable.
+    #[error(transparent)]
+    Engine(#[from] proa_docker_engine::Error),
+    /// The service network is unavailable.
+    #[error(transparent)]
+    Network(#[from] proa_network_daemon::Error),
+    /// A variable or label is invalid.
+    #[error(transparent)]
+    Variable(#[from] BadVariable),
+    /// A required service is absent.
+    #[error(transparent)]
+    Neighbor(#[from] MissingNeighbor),
+    /// The user is unknown.
+    #[error(transparent)]
+    User(#[from] UnknownName),
+}
+
+impl Error {
+    pub(crate) fn io(operation: &str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io(operation.to_owned(), source)
+    }
+
+    pub(crate) fn file(verb: &str, path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io(format!("{verb} {}", path.as_ref().display()), source)
+    }
+
+    pub(crate) fn invalid(path: impl AsRef<Path>, reason: impl ToString) -> Self {
+        Self::Invalid(path.as_ref().to_owned(), reason.to_string())
+    }
+}

@@ -1,0 +1,115 @@
+//! Image pulls and tag resolution.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use std::{fs, os::fd::AsFd};
+
+use proa_docker_engine::{STORAGE, bring, records};
+use proa_fleet_model::runtime::image::{Reference, configuration_path};
+use proa_fleet_model::runtime::volume::fingerprint;
+use proa_fleet_model::service::container::{Container, PullPolicy, STATUS_PULLED, STATUS_PULLING};
+use serde_json::Value;
+
+use crate::replica::{self, Replica, set_status};
+use crate::syscall::{Process, readable};
+use crate::{Error, podman};
+
+/// The time that a registry has to respond if there is a local image to fall back on.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A local image.
+pub struct Image {
+    pub id: String,
+    /// The `config` object of its configuration.
+    pub config: Value,
+}
+
+fn images() -> Vec<Value> {
+    records("overlay-images", "images.json")
+}
+
+/// The container's image, which is pulled if it is absent.
+pub fn ensure(container: &Container) -> Result<Image, Error> {
+    let find = || Reference::parse(&container.image).find(&images()).cloned();
+    let record = match find() {
+        Some(record) => record,
+        None => {
+            set_status(STATUS_PULLING);
+            // Replicas that start together download their image once.
+            let _lock = replica::lock(&fingerprint(container.image.as_bytes()))?;
+            find().map_or_else(|| download(container, &[]), Ok)?
+        }
+    };
+    let id = record["id"].as_str().unwrap_or_default().to_owned();
+    let path = Path::new(STORAGE).join(configuration_path(&id));
+    // Images with a schema 1 manifest have no such file.
+    let format = r#"--format={"config":{{json .Config}}}"#;
+    let json = fs::read(&path).or_else(|_| podman::output(&["image", "inspect", format, &id]))?;
+    let json: Value = serde_json::from_slice(&json).map_err(|error| Error::invalid(&path, error))?;
+    Ok(Image { id, config: json["config"].clone() })
+}
+
+/// Pulls the image and returns its record.
+fn download(container: &Container, options: &[&str]) -> Result<Value, Error> {
+    if container.pull == PullPolicy::Never {
+        return Err(Error::NoImage(container.image.clone()));
+    }
+    let reference = Reference::parse(&container.image);
+    let mut arguments: Vec<String> =
+        ["pull", "--quiet"].iter().chain(options).map(|word| (*word).into()).collect();
+    arguments.extend(container.options.iter().filter(|option| option.starts_with("--platform=")).cloned());
+    arguments.push(format!("docker://{}", reference.qualified()));
+    let is_pulled = bring(&arguments, true)?.success();
+    reference
+        .find(&images())
+        .filter(|_| is_pulled)
+        .cloned()
+        .ok_or_else(|| Error::Pull(container.image.clone()))
+}
+
+/// Pulls the image of a unit, and reports the reference to run in the unit's status text.
+///
+/// # Errors
+/// If neither the registry nor this machine has the image.
+pub fn pull(unit_file: &Path) -> Result<(), Error> {
+    let container = Replica::load(unit_file)?.instance.container;
+    set_status(STATUS_PULLING);
+    let status = format!("{STATUS_PULLED}{}", resolve(&container)?.unwrap_or(container.image));
+    eprintln!("{status}");
+    set_status(&status);
+    Ok(())
+}
+
+/// The reference by digest, or `None` if the reference stays as it is.
+fn resolve(container: &Container) -> Result<Option<String>, Error> {
+    let (reference, images) = (Reference::parse(&container.image), images());
+    if reference.digest.is_some()
+        || container.pull == PullPolicy::Never
+        || reference.find_built(&images).is_some()
+    {
+        return ensure(container).map(|_| None);
+    }
+    if reference.find(&images).is_none() {
+        return Ok(reference.pinned(&download(container, &[])?));
+    }
+    if responds(&reference).map_err(Error::io("start podman"))?
+        && let Ok(record) = download(container, &["--retry=0"])
+    {
+        return Ok(reference.pinned(&record));
+    }
+    eprintln!("warning: cannot pull {}; using the image on this machine", container.image);
+    Ok(None)
+}
+
+/// Whether a query of the registry ends in time. podman waits for minutes if packets are dropped, and
+/// the pull itself cannot have a short timeout.
+fn responds(reference: &Reference) -> std::io::Result<bool> {
+    let mut command = podman::command();
+    command.args(["manifest", "inspect", "--", &reference.qualified()]);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let process = Process::open(child.id().cast_signed())?;
+    let has_ended = readable(&[process.as_fd()], Some(REGISTRY_TIMEOUT)).is_some();
+    child.kill()?;
+    child.wait().map(|_| has_ended)
+}

@@ -1,0 +1,28 @@
+//! `fleet-container`: the main process of a replica's unit, and the machine's side of `fleetctl exec`.
+//!
+//! A podman process takes tens of megabytes and a noticeable time to start, so a replica runs it once,
+//! detached. From then on it signals the container through a pidfd, runs health checks with crun, and
+//! receives the exit status from conmon, which it adopts as a subreaper.
+
+mod cleanup;
+mod crun;
+mod error;
+mod exec;
+mod files;
+mod image;
+mod network;
+mod output;
+mod podman;
+mod replica;
+mod run;
+mod supervisor;
+mod syscall;
+pub mod terminal;
+mod volumes;
+
+pub use cleanup::cleanup;
+pub use error::Error;
+pub use exec::serve_exec;
+pub use image::pull;
+pub use run::run;
+pub use volumes::remove_volume;

@@ -1,0 +1,41 @@
+//! A replica's membership in the service network. Replicas outside it never contact netd.
+
+use std::net::Ipv4Addr;
+
+use proa_base::cli::chain;
+use proa_fleet_model::service::container::STATUS_HEALTHY;
+use proa_fleet_model::unit_name::UnitName;
+use proa_network_daemon::client;
+
+use crate::{Error, replica::Replica};
+
+fn member(replica: &Replica) -> Option<&str> {
+    (!replica.instance.network.networks.is_empty()).then(|| replica.unit.as_str())
+}
+
+/// Returns the container's address and podman's options.
+pub fn attach(replica: &Replica) -> Result<(Option<Ipv4Addr>, Vec<String>), Error> {
+    let Some(unit) = member(replica) else { return Ok((None, Vec::new())) };
+    let attached = client::attach(unit, &replica.instance)?;
+    Ok((Some(attached.address), attached.options))
+}
+
+/// Puts the replica into rotation or takes it out, according to its status text.
+pub fn set_health(replica: &Replica, status: &str) -> Result<(), Error> {
+    let set = if status == STATUS_HEALTHY { client::set_healthy } else { client::set_unhealthy };
+    Ok(member(replica).map_or(Ok(()), set)?)
+}
+
+/// Leaves rotation and waits for open requests. A failure must not prevent the stop.
+pub fn drain(replica: &Replica) {
+    if let Some(Err(error)) = member(replica).map(client::drain) {
+        eprintln!("warning: cannot drain connections: {}", chain(&error));
+    }
+}
+
+/// Releases the unit's address, if it has one.
+pub fn detach(unit: &UnitName) {
+    if let Err(error) = client::detach(unit.as_str()) {
+        eprintln!("warning: {}", chain(&error));
+    }
+}

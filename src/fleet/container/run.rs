@@ -1,0 +1,137 @@
+//! The life of a replica's container, from the pull to the exit status.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use proa_fleet_model::runtime::arguments::{self, ENVIRONMENT_FILE, LABEL_FILE, Launch, MONITOR_PID_FILE};
+use proa_fleet_model::runtime::health_check::{self, Probe};
+use proa_fleet_model::runtime::variables::{self, Placeholders};
+use proa_fleet_model::runtime::volume::anonymous_volumes;
+use proa_fleet_model::service::container::{Instance, RestartCondition, STATUS_STARTING};
+
+use crate::output::{self, Relay};
+use crate::replica::{self, Replica, set_ready, set_status};
+use crate::supervisor::Supervisor;
+use crate::syscall::{self, Process};
+use crate::{Error, cleanup, files, image, network, podman, terminal, volumes};
+
+/// Runs the container of a replica's unit. Returns its exit status, or 0 after a requested stop.
+///
+/// # Errors
+/// If the container cannot be prepared or supervised. The unit's `cleanup` removes the remains.
+pub fn run(unit_file: &Path) -> Result<u8, Error> {
+    let replica = Replica::load(unit_file)?;
+    let (command, probe) = prepare(&replica)?;
+    // Up to here SIGTERM ends the process, which systemd counts as a clean stop.
+    let termination = syscall::catch_termination().map_err(Error::io("handle signals"))?;
+    let status = execute(&replica, command, &probe, &termination)?;
+    let is_stopped = syscall::readable(&[termination.as_fd()], Some(Duration::ZERO)).is_some();
+    // With RemainAfterExit=, systemd would run `cleanup` only when the unit is stopped.
+    if let Err(error) = cleanup::remove_remains(&replica.unit) {
+        eprintln!("warning: {}", proa_base::cli::chain(&error));
+    }
+    set_status(&format!("exited with status {status}"));
+    let restarts = replica.instance.container.restart.condition == RestartCondition::Always;
+    if status == 0 && !is_stopped && (replica.instance.job || !restarts) {
+        set_ready();
+    }
+    Ok(if is_stopped { 0 } else { status })
+}
+
+/// Creates everything that the container needs. Returns `podman run` and the readiness probe.
+fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
+    let Replica { unit, instance } = replica;
+    let mut confidential = replica.confidential()?;
+    cleanup::sweep_once()?;
+    cleanup::remove_remains(unit)?;
+    proa_docker_engine::restore_ballast();
+    let image = image::ensure(&instance.container)?;
+    set_status(STATUS_STARTING);
+    for path in anonymous_volumes(&instance.container, &image.config) {
+        eprintln!(
+            "warning: the image's volume {path} is deleted when the container exits; mount a named volume there to keep its data"
+        );
+    }
+    for (name, _) in confidential.labels.iter().filter(|(_, value)| value.trim_end().contains('\n')) {
+        eprintln!("warning: line breaks in label {name} are replaced with spaces");
+    }
+    if arguments::has_switch(instance, "--tty") {
+        confidential.environment.entry("TERM".into()).or_insert_with(|| "xterm".into());
+    }
+    let hostname = files::read_trimmed("/proc/sys/kernel/hostname")?;
+    let placeholders = Placeholders::new(unit, instance, &files::read_trimmed("/etc/machine-id")?, &hostname);
+    let environment = variables::environment(&confidential.environment, &placeholders)?;
+    let directory = replica::directory(unit);
+    files::create_private_directory(&directory)?;
+    files::write(&directory.join(ENVIRONMENT_FILE), &environment.file)?;
+    files::write(&directory.join(LABEL_FILE), &variables::label_file(unit, instance, &confidential.labels)?)?;
+    let mut extra_options = volumes::prepare(replica, &confidential)?;
+    extra_options.extend(environment.inherited.keys().map(|name| format!("--env={name}")));
+    let (address, network_options) = network::attach(replica)?;
+    extra_options.extend(network_options);
+    let own_cgroup = files::read_trimmed("/proc/self/cgroup")?;
+    let launch = Launch {
+        unit,
+        instance,
+        confidential: &confidential,
+        placeholders: &placeholders,
+        address,
+        image_id: &image.id,
+        cgroup: proa_docker_model::owner::cgroup(&own_cgroup),
+        directory: &directory.to_string_lossy(),
+        neighbors: &replica::running_units(),
+        extra_options: &extra_options,
+    };
+    let mut command = podman::command();
+    command.args(launch.arguments()?).envs(environment.inherited);
+    Ok((command, health_check::probe(instance, &confidential.health_check, &image.config)))
+}
+
+/// Starts the container, and returns its exit status once conmon has removed it.
+fn execute(
+    replica: &Replica,
+    mut command: Command,
+    probe: &Probe,
+    termination: &impl AsFd,
+) -> Result<u8, Error> {
+    let _streams = connect_streams(&replica.instance, &mut command)
+        .map_err(Error::io("create the container's streams"))?;
+    let status = syscall::adopting_orphans(move || command.status()).map_err(Error::io("start podman"))?;
+    if !status.success() {
+        return Ok(status.code().map_or(1, |code| code as u8));
+    }
+    let monitor = files::read_pid(&replica::directory(&replica.unit).join(MONITOR_PID_FILE))?;
+    let monitor = Process::open(monitor).map_err(Error::io("watch conmon"))?;
+    if let Some(supervisor) = Supervisor::attach(replica, &monitor, termination.as_fd())? {
+        supervisor.run(probe);
+    }
+    monitor.reap().map_err(Error::io("wait for conmon"))
+}
+
+/// Relays the container's output to the journal. Also returns the writer that keeps its input open.
+///
+/// The container cannot have the journal's socket itself: `/dev/stdout` could not be opened, and journald
+/// cannot determine the unit of a process that has already exited.
+fn connect_streams(instance: &Instance, command: &mut Command) -> io::Result<(Relay, Option<File>)> {
+    let mut input = None;
+    command.stdin(Stdio::null());
+    let (reader, writer) = if arguments::has_switch(instance, "--tty") {
+        let (master, slave) = terminal::open()?;
+        command.stdin(slave.try_clone()?);
+        (master, slave.into())
+    } else {
+        if arguments::has_switch(instance, "--interactive") {
+            let (reader, writer) = output::pipe()?;
+            command.stdin(reader);
+            input = Some(writer);
+        }
+        output::pipe()?
+    };
+    command.stdout(writer.try_clone()?).stderr(writer);
+    // A failure of the journal must not stop the container.
+    Ok((Relay::start(reader, |bytes| drop(io::stderr().write_all(bytes)))?, input))
+}

@@ -1,0 +1,9 @@
+//! The decisions of `fleet-container`, which runs a replica's container.
+
+pub mod arguments;
+pub mod health_check;
+pub mod image;
+pub mod process;
+pub mod redact;
+pub mod variables;
+pub mod volume;
