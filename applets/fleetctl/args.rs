@@ -49,6 +49,8 @@ pub enum Command {
     Destroy(Destroy),
     /// See [`Drain`].
     Drain(Drain),
+    /// See [`super::exec::Exec`].
+    Exec(super::exec::Exec),
     /// See [`FdForward`].
     FdForward(FdForward),
     /// See [`Journal`].
@@ -359,7 +361,7 @@ const SWITCHES: [&str; 14] = [
     "strict-host-key-checking",
 ];
 /// Global flags with a value, and whether the command line is the only place for them.
-const GLOBAL: [&str; 6] = ["endpoint", "identity", "ca-file", "cert-file", "key-file", "request-timeout"];
+pub const GLOBAL: [&str; 6] = ["endpoint", "identity", "ca-file", "cert-file", "key-file", "request-timeout"];
 
 /// Reads a command line.
 ///
@@ -373,7 +375,9 @@ pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fl
         ["help", command] => vec![*command, "--help"],
         ["help"] | ["-h" | "--h"] | [] => vec!["--help"],
         words => {
-            words.iter().map(|word| if matches!(*word, "-h" | "--h") { "--help" } else { word }).collect()
+            let (own, rest) = words.split_at(words.iter().take_while(|word| **word != "--").count());
+            let own = own.iter().map(|word| if matches!(*word, "-h" | "--h") { "--help" } else { word });
+            own.chain(rest.iter().copied()).collect()
         }
     };
     if command_word(&words) == Some("ssh") {

@@ -3,6 +3,7 @@
 mod args;
 mod change;
 mod endpoint;
+mod exec;
 mod forward;
 mod machines;
 mod names;
@@ -20,6 +21,7 @@ use proa_fleet_model::registry::DesiredState;
 use remote::Remote;
 
 use crate::Applet;
+pub use exec::separate_program;
 pub use names::{machines_for_shell, units_for_shell};
 
 /// This applet's row.
@@ -165,6 +167,7 @@ fn usage() -> Usage {
         "fleetctl cordon --reason \"disk replacement\" 4f1d7c02",
         "fleetctl destroy 'web@*.service'",
         "fleetctl drain 4f1d7c02",
+        "fleetctl exec shop-db psql -U postgres",
         "fleetctl fd-forward /run/fleet.sock",
         "fleetctl journal -f web.service",
         "fleetctl list-machines --full",
@@ -241,6 +244,7 @@ async fn run(remote: &Remote, command: &Command) -> Result<u8, Vec<Error>> {
         }
         Command::Journal(args) => show::journal(remote, args).await.map(done).map_err(alone),
         Command::Status(args) => show::status(remote, args).await.map_err(alone),
+        Command::Exec(args) => exec::run(remote, args).await.map_err(alone),
         Command::FdForward(args) => forward::forward(&args.socket).map(done).map_err(alone),
         Command::Verify(args) => units::verify(&args.units).map(done),
         Command::Restart(args) => {

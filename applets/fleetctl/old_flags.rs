@@ -18,6 +18,11 @@ pub fn note() -> String {
     )
 }
 
+/// Whether `name` is one of these flags and is followed by a value.
+pub fn takes_value(name: &str) -> bool {
+    name == "driver" || PASSED_OVER_WITH_VALUE.contains(&name)
+}
+
 /// What to do where the original goes by SSH.
 const NO_SSH: &str = "Proa machines have no SSH server; boot them with fleet.listen=0.0.0.0:49153 and use \
      --endpoint=http://HOST:49153";

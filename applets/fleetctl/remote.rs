@@ -173,6 +173,24 @@ impl Remote {
         }
     }
 
+    /// Posts a stream to a resource of a unit, and returns the response's stream.
+    pub async fn stream(
+        &self,
+        name: &str,
+        resource: &str,
+        content_type: &str,
+        body: impl client::Upload,
+    ) -> Result<Incoming, Error> {
+        let (path, headers) =
+            (format!("{}/{resource}", unit_path(name)), [OWN_CLIENT, ("content-type", content_type)]);
+        let response =
+            client::stream(&self.endpoint, Method::POST, &path, body, &headers, self.timeout).await?;
+        if response.status().is_success() {
+            return Ok(response.into_body());
+        }
+        Err(self.accept(response).await.expect_err("the status is not a success"))
+    }
+
     async fn put(&self, name: &str, unit: &Unit) -> Result<(), Error> {
         let body = serde_json::to_vec(unit).expect("a unit becomes JSON");
         let answer = self.send(Method::PUT, &unit_path(name), Some(body)).await?;

@@ -36,6 +36,7 @@ pub fn start(applet: &Applet, words: Vec<String>) -> ExitCode {
         // These accept abbreviated commands, and print the same help layout themselves.
         "etcdctl" | "etcdutl" => Some(words),
         "docker" if words.len() > 1 => Some(words),
+        "fleetctl" => cli::intercept(&(applet.usage)(), crate::fleetctl::separate_program(words)),
         _ => cli::intercept(&(applet.usage)(), words),
     };
     words.map_or(ExitCode::SUCCESS, applet.main)

@@ -3,6 +3,9 @@
 //! Every answer is read from the store anew, linearizably: whoever changed a
 //! unit sees the change in the next answer, from any machine.
 
+mod exec;
+mod forward;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
@@ -10,7 +13,6 @@ use std::{
 };
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error as StoreError;
@@ -28,10 +30,8 @@ use proa_fleet_model::{
     txn::{self, destroy_unit, set_metadata},
     unit_name::UnitName,
 };
-use proa_net::tls::TlsFiles;
 
 use crate::{
-    client::{self, Endpoint},
     config::Config,
     discovery,
     http::{Body, empty, full, json, read_body},
@@ -105,6 +105,7 @@ impl Api {
             Route::RestartUnit(name) => {
                 user.change("restart unit", name.as_str(), self.restart_unit(&name)).await
             }
+            Route::Exec(name) => user.change("exec", name.as_str(), self.exec(&name, request)).await,
             Route::Discovery => Ok(json(StatusCode::OK, &discovery::document())),
             Route::PutUnit(name) => self.put_unit(&user, &name, request, is_own).await,
             Route::DeleteUnit(name) => user.change("destroy unit", &name, self.delete_unit(&name)).await,
@@ -390,61 +391,6 @@ impl Api {
         let pool = journal_slots::viewer(request).map_or(pool, Pool::Viewer);
         self.children.take(pool).map_err(|busy| ApiError::new(503, busy.to_string()))
     }
-
-    /// Passes a request on to the machine that has the unit.
-    async fn forward(
-        &self,
-        name: &UnitName,
-        path: &str,
-        is_forwarded: bool,
-        viewer: Option<String>,
-    ) -> Result<Response<Body>, ApiError> {
-        let cluster = self.cluster().await?;
-        if !cluster.units().contains_key(name) {
-            return Err(ApiError::no_such_unit());
-        }
-        let here = self.config.machine_id;
-        let machine = if is_forwarded { here } else { holder(&cluster, name)? };
-        if machine == here {
-            let state = cluster.states().get(name).and_then(|on| on.get(&here));
-            let problem = state.and_then(|state| state.problem.as_ref());
-            let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-            return Err(ApiError::new(404, format!("unit {name} is not on machine {here}{why}")));
-        }
-        let record = cluster.machines().get(&machine).cloned().flatten();
-        let address = record.and_then(|record| record.api).ok_or_else(|| {
-            let text = format!(
-                "unit {name} is on machine {machine}, whose API is not reachable over the \
-                 network; set fleet.listen= on that machine"
-            );
-            ApiError::new(502, text)
-        })?;
-        let endpoint =
-            Endpoint::of_machine(&address).map_err(|error| ApiError::new(502, error.to_string()))?;
-        let endpoint = endpoint.opened_by(self.config.pass.clone().map(TlsFiles::from));
-        let viewer = viewer.as_deref().map(|viewer| (journal_slots::FOR_VIEWER, viewer));
-        let headers: Vec<_> = [(FORWARDED, "1")].into_iter().chain(viewer).collect();
-        let answer = client::send(&endpoint, http::Method::GET, path, None, &headers, FORWARD_TIMEOUT).await;
-        let answer = answer
-            .map_err(|error| ApiError::new(502, format!("unit {name} is on machine {machine}: {error}")))?;
-        let (parts, body) = answer.into_parts();
-        let body = body.map_err(std::io::Error::other).boxed_unsync();
-        let mut response = Response::new(body);
-        *response.status_mut() = parts.status;
-        for name in [header::CONTENT_TYPE.as_str(), EXIT_STATUS] {
-            if let Some(value) = parts.headers.get(name) {
-                let name = http::HeaderName::from_bytes(name.as_bytes()).expect("a header name");
-                response.headers_mut().insert(name, value.clone());
-            }
-        }
-        Ok(response)
-    }
-}
-
-/// The machine to ask about a unit: one that is alive.
-fn holder(cluster: &Cluster, name: &UnitName) -> Result<MachineId, ApiError> {
-    let mut machines = cluster.machines_of(name).filter(|machine| cluster.machines().contains_key(machine));
-    machines.next().ok_or_else(|| ApiError::new(404, format!("unit {name} is not scheduled on any machine")))
 }
 
 fn states_prefix() -> String {

@@ -133,15 +133,40 @@ pub async fn send(
     headers: &[(&'static str, &str)],
     timeout: Duration,
 ) -> Result<Response<Incoming>, Error> {
+    let content_type = body.as_ref().map(|_| ("content-type", "application/json"));
+    let headers = [headers, content_type.as_slice()].concat();
+    stream(endpoint, method, path, Full::new(Bytes::from(body.unwrap_or_default())), &headers, timeout).await
+}
+
+/// A request body that is sent as it is produced.
+pub trait Upload:
+    hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static
+{
+}
+
+impl<B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static> Upload
+    for B
+{
+}
+
+/// Like [`send`], for a body that may continue after the response has begun.
+///
+/// # Errors
+/// See [`send`].
+pub async fn stream(
+    endpoint: &Endpoint,
+    method: Method,
+    path: &str,
+    body: impl Upload,
+    headers: &[(&'static str, &str)],
+    timeout: Duration,
+) -> Result<Response<Incoming>, Error> {
     let mut request = Request::builder().method(method).uri(path).header(header::HOST, endpoint.host());
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    if body.is_some() {
-        request = request.header(header::CONTENT_TYPE, "application/json");
-    }
     let request = request
-        .body(Full::new(Bytes::from(body.unwrap_or_default())))
+        .body(body.map_err(io::Error::other).boxed_unsync())
         .expect("the path was encoded by the caller");
     match tokio::time::timeout(timeout, exchange(endpoint, request)).await {
         Ok(answer) => answer,
@@ -149,7 +174,10 @@ pub async fn send(
     }
 }
 
-async fn exchange(endpoint: &Endpoint, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
+async fn exchange(
+    endpoint: &Endpoint,
+    request: Request<crate::http::Body>,
+) -> Result<Response<Incoming>, Error> {
     let failed = |source| Error::Connect { endpoint: endpoint.clone(), source };
     let proxies = if endpoint.is_near { Proxies::default() } else { Proxies::of_environment() };
     let is_wanted =

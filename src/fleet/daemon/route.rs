@@ -19,6 +19,8 @@ pub enum Route {
     DeleteUnit(String),
     /// `POST /units/NAME/restart`.
     RestartUnit(UnitName),
+    /// `POST /units/NAME/exec`.
+    Exec(UnitName),
     /// `GET /discovery`.
     Discovery,
     /// `GET /units/NAME/journal`.
@@ -80,6 +82,7 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
         (["units", name], &Method::PUT) => Ok(Route::PutUnit((*name).to_owned())),
         (["units", name], &Method::DELETE) => Ok(Route::DeleteUnit((*name).to_owned())),
         (["units", name, "restart"], &Method::POST) => Ok(Route::RestartUnit(unit(name)?)),
+        (["units", name, "exec"], &Method::POST) => Ok(Route::Exec(unit(name)?)),
         (["discovery"], &Method::GET) => Ok(Route::Discovery),
         (["units", name, "journal"], &Method::GET) => Ok(Route::Journal(unit(name)?, journal(&query)?)),
         (["units", name, "status"], &Method::GET) => Ok(Route::Status(unit(name)?)),
@@ -94,7 +97,7 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
         (
             ["units" | "state" | "machines" | "cordons" | "discovery"]
             | ["units" | "state" | "cordons", _]
-            | ["units", _, "journal" | "status" | "restart"],
+            | ["units", _, "journal" | "status" | "restart" | "exec"],
             _,
         ) => {
             Err(refuse(StatusCode::METHOD_NOT_ALLOWED, &format!("method {method} is not allowed on {path}")))

@@ -1,0 +1,77 @@
+//! `POST /units/NAME/exec`: connects the request and response bodies to `fleet-container exec`.
+//!
+//! The connection is not upgraded, so the listener's limits and revocation keep applying to it.
+
+use std::io;
+
+use futures_util::stream;
+use http::{HeaderValue, Request, Response, header};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{self, Bytes, Incoming};
+use proa_fleet_model::api::ApiError;
+use proa_fleet_model::exec::{CONTENT_TYPE, Frame, SOCKET};
+use proa_fleet_model::unit_name::UnitName;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixStream, unix::OwnedWriteHalf};
+use tokio::{sync::Semaphore, task::JoinSet};
+
+use super::{Api, FORWARD_TIMEOUT, FORWARDED, forward};
+use crate::{client, http::Body};
+
+/// Concurrent sessions on one machine. Each is a small process.
+const MAX_SESSIONS: usize = 32;
+static SESSIONS: Semaphore = Semaphore::const_new(MAX_SESSIONS);
+const CHUNK_BYTES: usize = 32 << 10;
+
+impl Api {
+    /// Opens a session on the unit's machine.
+    pub(super) async fn exec(
+        &self,
+        name: &UnitName,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, ApiError> {
+        let (parts, input) = request.into_parts();
+        if parts.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != CONTENT_TYPE) {
+            return Err(ApiError::new(415, format!("expected the Content-Type {CONTENT_TYPE}")));
+        }
+        if self.is_here(name) {
+            return open_session(name, input).await;
+        }
+        let (machine, endpoint) = self.locate(name, parts.headers.contains_key(FORWARDED)).await?;
+        let headers = [(FORWARDED, "1"), ("content-type", CONTENT_TYPE)];
+        let response =
+            client::stream(&endpoint, parts.method, parts.uri.path(), input, &headers, FORWARD_TIMEOUT);
+        forward::relay(name, machine, response.await)
+    }
+}
+
+async fn open_session(name: &UnitName, input: Incoming) -> Result<Response<Body>, ApiError> {
+    let permit = SESSIONS.try_acquire().map_err(|_| {
+        ApiError::new(
+            503,
+            format!("the limit of {MAX_SESSIONS} exec sessions on this machine is reached; close one"),
+        )
+    })?;
+    let unavailable =
+        |error| ApiError::new(503, format!("cannot connect to {SOCKET}: {error}; check fleet-exec.socket"));
+    let (reader, mut writer) = UnixStream::connect(SOCKET).await.map_err(unavailable)?.into_split();
+    writer.write_all(&Frame::Unit(name.clone()).encode()).await.map_err(unavailable)?;
+    // The response owns the task, so the socket closes when the client disconnects.
+    let mut upload = JoinSet::new();
+    upload.spawn(copy_input(input, writer));
+    let output = stream::try_unfold((reader, (upload, permit)), |(mut reader, held)| async move {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let length = reader.read_buf(&mut chunk).await?;
+        io::Result::Ok((length > 0).then(|| (body::Frame::data(Bytes::from(chunk)), (reader, held))))
+    });
+    let mut response = Response::new(StreamBody::new(output).boxed_unsync());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+    Ok(response)
+}
+
+async fn copy_input(mut input: Incoming, mut writer: OwnedWriteHalf) -> io::Result<()> {
+    while let Some(Ok(frame)) = input.frame().await {
+        writer.write_all(&frame.into_data().unwrap_or_default()).await?;
+    }
+    Ok(())
+}

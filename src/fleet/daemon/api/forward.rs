@@ -1,0 +1,91 @@
+//! Forwarding of requests to the machine that runs a unit.
+
+use http::{Response, header};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use proa_base::ids::MachineId;
+use proa_fleet_model::{api::ApiError, cluster::Cluster, unit_name::UnitName};
+use proa_net::tls::TlsFiles;
+
+use super::{Api, EXIT_STATUS, FORWARD_TIMEOUT, FORWARDED};
+use crate::{
+    client::{self, Endpoint},
+    http::Body,
+    journal_slots,
+};
+
+impl Api {
+    /// Forwards a GET request.
+    pub(super) async fn forward(
+        &self,
+        name: &UnitName,
+        path: &str,
+        is_forwarded: bool,
+        viewer: Option<String>,
+    ) -> Result<Response<Body>, ApiError> {
+        let (machine, endpoint) = self.locate(name, is_forwarded).await?;
+        let viewer = viewer.as_deref().map(|viewer| (journal_slots::FOR_VIEWER, viewer));
+        let headers: Vec<_> = [(FORWARDED, "1")].into_iter().chain(viewer).collect();
+        let answer = client::send(&endpoint, http::Method::GET, path, None, &headers, FORWARD_TIMEOUT).await;
+        relay(name, machine, answer)
+    }
+
+    /// The other machine that runs the unit, and its API. A request is forwarded only once.
+    pub(super) async fn locate(
+        &self,
+        name: &UnitName,
+        is_forwarded: bool,
+    ) -> Result<(MachineId, Endpoint), ApiError> {
+        let cluster = self.cluster().await?;
+        if !cluster.units().contains_key(name) {
+            return Err(ApiError::no_such_unit());
+        }
+        let here = self.config.machine_id;
+        let machine = if is_forwarded { here } else { holder(&cluster, name)? };
+        if machine == here {
+            let state = cluster.states().get(name).and_then(|on| on.get(&here));
+            let problem = state.and_then(|state| state.problem.as_ref());
+            let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+            return Err(ApiError::new(404, format!("unit {name} is not on machine {here}{why}")));
+        }
+        let record = cluster.machines().get(&machine).cloned().flatten();
+        let address = record.and_then(|record| record.api).ok_or_else(|| {
+            let text = format!(
+                "unit {name} is on machine {machine}, whose API is not reachable over the \
+                 network; set fleet.listen= on that machine"
+            );
+            ApiError::new(502, text)
+        })?;
+        let endpoint =
+            Endpoint::of_machine(&address).map_err(|error| ApiError::new(502, error.to_string()))?;
+        let endpoint = endpoint.opened_by(self.config.pass.clone().map(TlsFiles::from));
+        Ok((machine, endpoint))
+    }
+}
+
+/// Turns the other machine's response into this one's.
+pub(super) fn relay(
+    name: &UnitName,
+    machine: MachineId,
+    answer: Result<Response<Incoming>, client::Error>,
+) -> Result<Response<Body>, ApiError> {
+    let answer = answer
+        .map_err(|error| ApiError::new(502, format!("unit {name} is on machine {machine}: {error}")))?;
+    let (parts, body) = answer.into_parts();
+    let body = body.map_err(std::io::Error::other).boxed_unsync();
+    let mut response = Response::new(body);
+    *response.status_mut() = parts.status;
+    for name in [header::CONTENT_TYPE.as_str(), EXIT_STATUS] {
+        if let Some(value) = parts.headers.get(name) {
+            let name = http::HeaderName::from_bytes(name.as_bytes()).expect("a header name");
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    Ok(response)
+}
+
+/// The machine to ask about a unit: one that is alive.
+fn holder(cluster: &Cluster, name: &UnitName) -> Result<MachineId, ApiError> {
+    let mut machines = cluster.machines_of(name).filter(|machine| cluster.machines().contains_key(machine));
+    machines.next().ok_or_else(|| ApiError::new(404, format!("unit {name} is not scheduled on any machine")))
+}
