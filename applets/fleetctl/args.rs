@@ -6,6 +6,7 @@
 use argh::{ArgsInfo, EarlyExit, FromArgs};
 use proa_base::flags;
 
+use super::compose::{Config, Verify};
 use super::old_flags;
 
 /// Run and manage units on the cluster.
@@ -43,6 +44,8 @@ pub struct Fleetctl {
 pub enum Command {
     /// See [`Cat`].
     Cat(Cat),
+    /// See [`Config`].
+    Config(Config),
     /// See [`Cordon`].
     Cordon(Cordon),
     /// See [`Destroy`].
@@ -326,15 +329,6 @@ pub struct Unload {
     pub block_attempts: u64,
     /// unit names, or glob patterns that match existing units
     #[argh(positional)]
-    pub units: Vec<String>,
-}
-
-/// Check unit files for errors, without contacting the cluster.
-#[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "verify")]
-pub struct Verify {
-    /// systemd unit files, or Quadlet .container files
-    #[argh(positional, arg_name = "files")]
     pub units: Vec<String>,
 }
 

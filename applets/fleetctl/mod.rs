@@ -2,6 +2,7 @@
 
 mod args;
 mod change;
+mod compose;
 mod endpoint;
 mod exec;
 mod forward;
@@ -45,6 +46,9 @@ pub enum Error {
     /// A word that stands for nothing.
     #[error(transparent)]
     Units(#[from] units::Error),
+    /// A Compose project that is invalid or unsupported.
+    #[error("{0}")]
+    Compose(String),
     /// A unit that nobody has.
     #[error("Unit {unit} is not in the cluster{hint}")]
     Unknown {
@@ -164,6 +168,7 @@ fn usage() -> Usage {
     }
     .with_examples(&[
         "fleetctl cat web.service",
+        "fleetctl config compose.yaml --json",
         "fleetctl cordon --reason \"disk replacement\" 4f1d7c02",
         "fleetctl destroy 'web@*.service'",
         "fleetctl drain 4f1d7c02",
@@ -246,7 +251,8 @@ async fn run(remote: &Remote, command: &Command) -> Result<u8, Vec<Error>> {
         Command::Status(args) => show::status(remote, args).await.map_err(alone),
         Command::Exec(args) => exec::run(remote, args).await.map_err(alone),
         Command::FdForward(args) => forward::forward(&args.socket).map(done).map_err(alone),
-        Command::Verify(args) => units::verify(&args.units).map(done),
+        Command::Verify(args) => compose::verify(args).map(done),
+        Command::Config(args) => compose::config(args).map(done).map_err(alone),
         Command::Restart(args) => {
             let waiting = waiting(args.no_block, args.block_attempts);
             change::restart(remote, &args.units, waiting).await.map(done)

@@ -1,0 +1,220 @@
+//! Loads Compose projects from the local file system, and the commands `config` and `verify`.
+
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::{env, ffi::OsString, fs, path::Path, sync::OnceLock};
+
+use argh::{ArgsInfo, FromArgs};
+use proa_compose::{Diagnostic, FileKind, Files, Metadata, Options, Project, STDIN};
+use proa_fleet_model::service::{container::Permissions, name::Name, spec::Stack};
+
+use super::Error;
+
+/// Print the resolved model of a Compose project, without contacting the cluster.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "config")]
+pub struct Config {
+    /// print JSON instead of YAML
+    #[argh(switch)]
+    json: bool,
+    /// a Compose file; repeat to merge several
+    #[argh(option, short = 'f')]
+    file: Vec<String>,
+    /// project name (default: the file's name key, or its directory's name)
+    #[argh(option, short = 'p')]
+    project_name: Option<String>,
+    /// profile to activate; can be repeated
+    #[argh(option)]
+    profile: Vec<String>,
+    /// file of variables to read instead of .env; can be repeated
+    #[argh(option)]
+    env_file: Vec<String>,
+    /// the Compose files to merge, or a directory (default: compose.yaml and compose.override.yaml)
+    #[argh(positional)]
+    files: Vec<String>,
+}
+
+/// Check unit files or a Compose project for errors, without contacting the cluster.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "verify")]
+pub struct Verify {
+    /// a Compose file; repeat to merge several
+    #[argh(option, short = 'f')]
+    file: Vec<String>,
+    /// project name (default: the file's name key, or its directory's name)
+    #[argh(option, short = 'p')]
+    project_name: Option<String>,
+    /// profile to activate; can be repeated
+    #[argh(option)]
+    profile: Vec<String>,
+    /// file of variables to read instead of .env; can be repeated
+    #[argh(option)]
+    env_file: Vec<String>,
+    /// systemd unit files, Quadlet .container files, or the Compose files of one project
+    #[argh(positional)]
+    files: Vec<String>,
+}
+
+/// The options that select a Compose project.
+#[derive(Default)]
+pub struct Selection {
+    /// Files in merge order, directories, or `-`. Empty for Compose's default search.
+    pub files: Vec<String>,
+    /// Overrides the project name.
+    pub project: Option<String>,
+    /// The active profiles.
+    pub profiles: Vec<String>,
+    /// Files to read instead of `.env`.
+    pub env_files: Vec<String>,
+}
+
+/// A translated project.
+pub struct Loaded {
+    /// The active services.
+    pub stack: Stack,
+    /// The services that profiles disable.
+    pub inactive: Vec<Name>,
+}
+
+/// Whether a command-line argument refers to a Compose project.
+pub fn is_compose(argument: &str) -> bool {
+    let name = argument.to_ascii_lowercase();
+    argument == STDIN || name.ends_with(".yml") || name.ends_with(".yaml") || Path::new(argument).is_dir()
+}
+
+/// Reads and translates a project, and prints its warnings. The error has one line per problem.
+pub fn stack(selection: &Selection) -> Result<Loaded, String> {
+    let project = load(selection)?;
+    match printing_warnings(|warnings| proa_compose::translate(&project, &LocalFiles, warnings)) {
+        Ok(translation) => Ok(Loaded { stack: translation.stack, inactive: translation.inactive }),
+        Err(errors) => Err(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")),
+    }
+}
+
+/// The project's name. Its services need not be valid.
+pub fn project_name(selection: &Selection) -> Result<Name, String> {
+    proa_compose::project_name(&options(selection)?, &LocalFiles).map_err(|error| error.to_string())
+}
+
+/// Runs `fleetctl config`.
+pub fn config(args: &Config) -> Result<(), Error> {
+    let selection = Selection {
+        files: [&args.file[..], &args.files].concat(),
+        project: args.project_name.clone(),
+        profiles: args.profile.clone(),
+        env_files: args.env_file.clone(),
+    };
+    let project = load(&selection).map_err(Error::Compose)?;
+    let text = if args.json { format!("{:#}", project.to_json()) } else { project.to_yaml() };
+    println!("{}", proa_base::text::printable_lines(&text));
+    Ok(())
+}
+
+/// Runs `fleetctl verify`.
+pub fn verify(args: &Verify) -> Result<(), Vec<Error>> {
+    // `verify web` means web.service, even next to a directory named web.
+    let is_project = |it: &String| is_compose(it) && !Path::new(&format!("{it}.service")).exists();
+    let (files, units): (Vec<_>, Vec<_>) = args.files.iter().cloned().partition(is_project);
+    let selection = Selection {
+        files: [&args.file[..], &files].concat(),
+        project: args.project_name.clone(),
+        profiles: args.profile.clone(),
+        env_files: args.env_file.clone(),
+    };
+    let mut errors = Vec::new();
+    if !units.is_empty() {
+        errors = super::units::verify(&units).err().unwrap_or_default();
+    }
+    if units.is_empty() || !selection.files.is_empty() {
+        match stack(&selection) {
+            Ok(Loaded { stack, inactive }) => {
+                println!("Project {} is valid", stack.name);
+                for name in inactive {
+                    println!("Service {name} was skipped: its profile is not active");
+                }
+            }
+            Err(message) => errors.extend(message.lines().map(|line| Error::Compose(line.to_owned()))),
+        }
+    } else if selection.project.is_some() || !selection.profiles.is_empty() || !selection.env_files.is_empty()
+    {
+        errors.push(Error::Compose(
+            "--project-name, --profile and --env-file require a Compose file".to_owned(),
+        ));
+    }
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+fn load(selection: &Selection) -> Result<Project, String> {
+    let options = options(selection)?;
+    printing_warnings(|warnings| proa_compose::load(&options, &LocalFiles, warnings))
+        .map_err(|error| error.to_string())
+}
+
+fn printing_warnings<T>(step: impl FnOnce(&mut Vec<Diagnostic>) -> T) -> T {
+    let mut warnings = Vec::new();
+    let result = step(&mut warnings);
+    for warning in warnings {
+        eprintln!("WARNING: {warning}");
+    }
+    result
+}
+
+fn options(selection: &Selection) -> Result<Options, String> {
+    let physical =
+        env::current_dir().map_err(|error| format!("cannot determine the working directory: {error}"))?;
+    // The project is named after the directory as the shell shows it, which may be a symbolic link.
+    let logical = env::var("PWD")
+        .ok()
+        .filter(|it| it.starts_with('/') && fs::canonicalize(it).is_ok_and(|it| it == physical));
+    let variables = env::vars_os().filter_map(|(name, value)| utf8(name).ok().zip(utf8(value).ok()));
+    Ok(Options {
+        working_directory: logical.unwrap_or_else(|| physical.to_string_lossy().into_owned()),
+        environment: variables.collect(),
+        files: selection.files.clone(),
+        project: selection.project.clone(),
+        profiles: selection.profiles.clone(),
+        env_files: selection.env_files.clone(),
+    })
+}
+
+fn utf8(name: OsString) -> io::Result<String> {
+    name.into_string().map_err(|name| io::Error::other(format!("the name {name:?} is not valid UTF-8")))
+}
+
+struct LocalFiles;
+
+impl Files for LocalFiles {
+    fn read(&self, path: &str, max_bytes: usize) -> io::Result<Vec<u8>> {
+        /// Standard input is kept, because a command may ask for the name and then for the services.
+        static INPUT: OnceLock<Vec<u8>> = OnceLock::new();
+        let mut bytes = Vec::new();
+        if path != STDIN {
+            fs::File::open(path)?.take(max_bytes as u64).read_to_end(&mut bytes)?;
+            return Ok(bytes);
+        }
+        if INPUT.get().is_none() {
+            io::stdin().take(max_bytes as u64).read_to_end(&mut bytes)?;
+        }
+        Ok(INPUT.get_or_init(|| bytes).clone())
+    }
+
+    fn metadata(&self, path: &str) -> io::Result<Metadata> {
+        let metadata = fs::metadata(path)?;
+        let kind = match (metadata.is_file(), metadata.is_dir()) {
+            (true, _) => FileKind::Regular,
+            (_, true) => FileKind::Directory,
+            _ => FileKind::Special,
+        };
+        let permissions =
+            Permissions { uid: metadata.uid(), gid: metadata.gid(), mode: metadata.mode() & 0o777 };
+        Ok(Metadata { kind, permissions })
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<String>> {
+        fs::read_dir(path)?.map(|entry| utf8(entry?.file_name())).collect()
+    }
+
+    fn canonicalize(&self, path: &str) -> io::Result<String> {
+        utf8(fs::canonicalize(path)?.into())
+    }
+}

@@ -1,0 +1,32 @@
+//! Reads Compose files as Docker Compose does, and translates them to Proa's services.
+//!
+//! [`load`] takes each YAML document through interpolation, conversion to the long syntax, `include` and
+//! `extends`, merges the documents, and resolves and validates the result. [`translate()`] turns that
+//! [`Project`] into a stack. Every value keeps its file and line throughout.
+//!
+//! Any value may contain an interpolated password, so messages quote only keys, names and paths.
+
+mod canonical;
+mod diagnostic;
+mod discovery;
+mod dotenv;
+mod files;
+mod interpolate;
+mod loader;
+mod merge;
+mod node;
+mod output;
+mod quantity;
+mod resolve;
+mod schema;
+mod shell_words;
+mod short_syntax;
+mod translate;
+mod validate;
+mod yaml;
+
+pub use diagnostic::Diagnostic;
+pub use discovery::{Options, project_name};
+pub use files::{FileKind, Files, Metadata, STDIN};
+pub use loader::{Project, load};
+pub use translate::{Translation, translate};

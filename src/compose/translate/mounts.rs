@@ -1,0 +1,297 @@
+//! A service's volumes and bind mounts, and the data that pins it to a machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+
+use proa_fleet_model::service::container::{Mount, MountSource, STACKS_DIRECTORY};
+use proa_fleet_model::service::name::Name;
+use proa_fleet_model::service::spec::Volume;
+
+use super::Service;
+use super::shipping::{self, Ownership};
+use crate::files::{FileKind, Files, below, clean, is_windows_path, join, parent};
+use crate::loader::Project;
+use crate::node::Node;
+use crate::short_syntax::UNKNOWN_OPTIONS;
+
+const KEY: &str = "volumes";
+/// Trees that belong to the operating system or are lost at reboot. They hold no service's data.
+const SYSTEM_TREES: &str = "/bin /dev /lib /lib64 /proc /run /sbin /sys /tmp /usr /var/run /var/log/journal /var/lib/docker/containers /etc/ssl/certs";
+/// Likewise, but a path below one of these may be a data directory.
+const SYSTEM_PATHS: &str = "/ /etc /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/os-release \
+    /etc/passwd /etc/resolv.conf /etc/timezone /var/lib/docker /var/lib/docker/volumes /var/log";
+
+/// An item of `volumes`, possibly another service's through `volumes_from`.
+#[derive(Clone, Copy)]
+struct Item<'a> {
+    node: &'a Node,
+    /// The service that declares it.
+    owner: &'a str,
+    read_only: bool,
+}
+
+fn is_system(path: &str) -> bool {
+    path.ends_with(".sock")
+        || SYSTEM_PATHS.split(' ').any(|system| system == path)
+        || SYSTEM_TREES.split(' ').any(|tree| below(tree, path).is_some())
+}
+
+/// The data paths on the machine to which any service writes, whichever profiles are active.
+pub fn written_paths(project: &Project, files: &dyn Files) -> BTreeSet<String> {
+    let services = project.root.map("services").map(|(_, it)| it).chain(project.inactive.values());
+    let binds = services
+        .flat_map(|it| it.list(KEY))
+        .filter(|it| it.text("type") == "bind" && !it.is_set("read_only"));
+    let is_shipped = |source: &Node| {
+        source.is_local && files.metadata(&source.string()).is_ok_and(|it| it.kind != FileKind::Directory)
+    };
+    let sources = binds.filter_map(|bind| bind.get("source")).filter(|source| !is_shipped(source));
+    sources.map(|source| machine_path(project, source)).filter(|path| !is_system(path)).collect()
+}
+
+/// The path of a bind mount's source on the machine. It does not depend on where the project is checked out.
+fn machine_path(project: &Project, source: &Node) -> String {
+    let path = clean(&source.string());
+    if !source.is_local {
+        return path;
+    }
+    let (mut local, mut remote) = (project.directory.clone(), format!("{STACKS_DIRECTORY}/{}", project.name));
+    while below(&local, &path).is_none() && local != "/" {
+        local = parent(&local);
+        remote.push_str("/_parent");
+    }
+    join(&remote, below(&local, &path).unwrap_or_default())
+}
+
+pub fn translate(service: &mut Service) {
+    for source in service.node.list("volumes_from").iter().filter(|it| it.string().starts_with("container:"))
+    {
+        service.refuse_at(source, "volumes_from", "expected a service of this project, not a container");
+    }
+    for (target, item) in items(&service.project.root, service.name) {
+        if item.node.is_set(UNKNOWN_OPTIONS) {
+            service.warn_at(
+                item.node,
+                KEY,
+                "an unknown mount option has no effect; expected ro, rw, z, Z, nocopy or a propagation mode",
+            );
+        }
+        match source(service, item, &target) {
+            Ok(Some(source)) => {
+                service.container.mounts.push(Mount { source, target, options: options(item) })
+            }
+            Ok(None) => {}
+            Err(message) => service.refuse_at(item.node, KEY, message),
+        }
+    }
+    let all = service.spec.volumes.clone();
+    service
+        .spec
+        .volumes
+        .retain(|it| !it.read_only || !all.contains(&Volume { read_only: false, ..it.clone() }));
+    if all.iter().any(|it| !it.read_only) && service.node.text("deploy.update_config.order") == "start-first"
+    {
+        service.ignore("deploy.update_config.order", "a service that writes to a volume stops first");
+    }
+}
+
+/// A service's mounts by target. Its own take precedence over those of `volumes_from`.
+fn items<'a>(root: &'a Node, name: &'a str) -> BTreeMap<String, Item<'a>> {
+    let (mut items, mut visited) = (BTreeMap::new(), BTreeSet::new());
+    let mut pending = vec![(name, false)];
+    while let Some((owner, read_only)) = pending.pop() {
+        let Some(service) = root.entry("services", owner).filter(|_| visited.insert(owner)) else { continue };
+        for node in service.list(KEY).iter().filter(|it| owner == name || it.text("type") != "tmpfs") {
+            let item = Item { node, owner, read_only: read_only || node.is_set("read_only") };
+            items.entry(join("/", node.text("target"))).or_insert(item);
+        }
+        for source in service.list("volumes_from").iter().filter_map(Node::as_text) {
+            let (other, mode) = source.split_once(':').unwrap_or((source, "rw"));
+            pending.push((other, read_only || mode == "ro"));
+        }
+    }
+    items
+}
+
+/// SELinux labels and `consistency` need no option: the kernel has no SELinux, and mounts are consistent.
+fn options(Item { node, read_only, .. }: Item) -> Vec<String> {
+    let is_volume = node.text("type") == "volume";
+    let options = [
+        read_only.then(|| "ro".to_owned()),
+        (is_volume && node.is_set("volume.nocopy")).then(|| "nocopy".to_owned()),
+        (node.text("bind.recursive") == "disabled").then(|| "bind".to_owned()),
+        node.nonzero("bind.propagation").map(Node::string),
+        node.nonzero("volume.subpath").map(|path| format!("subpath={}", path.string())),
+    ];
+    options.into_iter().flatten().collect()
+}
+
+/// The source of a mount, or `None` if the mount became a podman option.
+fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<MountSource>, String> {
+    let node = item.node;
+    if target == "/" || target.contains(':') {
+        return Err("invalid target; expected a path below / without ':'".to_owned());
+    }
+    if !matches!(node.text("bind.propagation").trim_start_matches('r'), "" | "private" | "shared" | "slave") {
+        return Err(
+            "expected the propagation mode private, shared, slave, rprivate, rshared or rslave".to_owned()
+        );
+    }
+    if node.text("bind.recursive") == "readonly" {
+        return Err("recursive: readonly is not supported; use recursive: disabled".to_owned());
+    }
+    let access = if item.read_only { "ro" } else { "rw" };
+    match (node.text("type"), node.nonzero("source")) {
+        ("bind", Some(source)) if is_windows_path(&source.string()) => {
+            return Err("the source is a Windows path; expected a relative path, a path on the machines, or a volume name of two or more characters".to_owned());
+        }
+        ("bind", Some(source)) => return bind(service, item, source, target).map(Some),
+        ("volume", Some(source)) => return named_volume(service, item, &source.string()).map(Some),
+        ("volume", None) if service.replicas() > Some(1) && item.owner == service.name => {
+            service.warn_at(
+                node,
+                KEY,
+                "with several replicas, an anonymous volume is deleted with its container",
+            );
+            service.option("volume", target);
+        }
+        ("volume", None) => {
+            let name = format!("{}_{}_{}", service.project.name, item.owner, escape(target));
+            pin(service, item, Volume { source: name.clone(), read_only: item.read_only, owned: true })?;
+            let create = Some(create_options(node, "volume.labels", "label").collect());
+            return Ok(Some(MountSource::Volume { name, create }));
+        }
+        ("tmpfs", _) => {
+            let size = node.int("tmpfs.size").map(|bytes| format!(",size={bytes}")).unwrap_or_default();
+            let mode = node.int("tmpfs.mode").map(|mode| format!(",mode={mode:o}")).unwrap_or_default();
+            service.option("tmpfs", format!("{target}:{access}{size}{mode}"));
+        }
+        (kind, _) => {
+            return Err(format!("mounts of type {kind} are not supported; expected volume, bind or tmpfs"));
+        }
+    }
+    Ok(None)
+}
+
+/// An injective encoding of an absolute path for use in a volume name or file name.
+pub fn escape(path: &str) -> String {
+    let bytes = path.bytes().skip(1).map(|byte| match byte {
+        b'/' => "-".to_owned(),
+        _ if byte.is_ascii_alphanumeric() || byte == b'.' => char::from(byte).to_string(),
+        _ => format!("_{byte:02x}"),
+    });
+    bytes.collect()
+}
+
+fn pin(service: &mut Service, item: Item, volume: Volume) -> Result<(), String> {
+    if !item.read_only && service.replicas() > Some(1) {
+        return Err(format!(
+            "several replicas cannot write to {}; mount it read-only, or use one replica or mode: global",
+            volume.source
+        ));
+    }
+    service.spec.volumes.insert(volume);
+    Ok(())
+}
+
+fn create_options(node: &Node, key: &str, option: &str) -> impl Iterator<Item = String> {
+    node.map(key).map(move |(name, value)| format!("--{option}={name}={}", value.string()))
+}
+
+fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSource, String> {
+    let volume = service.project.root.entry(KEY, key).expect("references are validated");
+    let (path, name, owned) = (format!("volumes.{key}"), volume.text("name"), !volume.is_set("external"));
+    if volume.text("driver") != "local" {
+        service.findings.refuse(
+            volume,
+            &path,
+            "driver",
+            "volume plugins are not supported; remove the driver to use a local volume",
+        );
+    }
+    let file_system = volume.text("driver_opts.type");
+    if matches!(file_system, "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs") {
+        service.findings.refuse(
+            volume,
+            &path,
+            "driver_opts.type",
+            "the kernel has no network file systems; remove driver_opts to use a local volume",
+        );
+    }
+    if volume.get("driver_opts.device").is_some_and(|device| device.is_local) {
+        service.findings.refuse(
+            volume,
+            &path,
+            "driver_opts.device",
+            "expected an absolute path on the machines; use a bind mount for a path in the project",
+        );
+    }
+    name.parse::<Name>().map_err(|error| format!("volume {key}: {error}"))?;
+    if file_system != "tmpfs" {
+        pin(service, item, Volume { source: name.to_owned(), read_only: item.read_only, owned })?;
+    }
+    let options =
+        [(volume, "driver_opts", "opt"), (volume, "labels", "label"), (item.node, "volume.labels", "label")];
+    let create = options.into_iter().flat_map(|(node, key, option)| create_options(node, key, option));
+    Ok(MountSource::Volume { name: name.to_owned(), create: owned.then(|| create.collect()) })
+}
+
+fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Result<MountSource, String> {
+    let (local, path) = (source.string(), machine_path(service.project, source));
+    if !local.starts_with('/') {
+        return Err("invalid source; expected a path".to_owned());
+    }
+    let overlaps = |other: &String| below(other, &path).or(below(&path, other)).is_some();
+    let is_data = !is_system(&path) && (!item.read_only || service.written.iter().any(overlaps));
+    let may_create = !item.node.get("bind.create_host_path").is_some_and(Node::is_zero);
+    let mut seed = None;
+    if source.is_local {
+        let ownership = if item.read_only { Ownership::RootIfPublic } else { Ownership::Preserve };
+        match service.files.metadata(&local).map(|metadata| metadata.kind) {
+            Ok(FileKind::Directory) if is_data => {
+                seed = Some(shipping::ship(service, source, target, Ownership::Preserve)?)
+            }
+            Ok(_) => {
+                if !item.read_only {
+                    service.warn_at(source, KEY, format!("{target} is a copy, and writes to it are lost when the container stops; add :ro, or mount its directory"));
+                }
+                return shipping::ship(service, source, target, ownership).map(MountSource::Shipped);
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound || !may_create => {
+                return Err(format!("cannot read {local}: {error}"));
+            }
+            Err(_) if !is_data || std::path::Path::new(&local).extension().is_some() => {
+                service.warn_at(
+                    source,
+                    KEY,
+                    format!("{local} does not exist; a directory is created on the machine in its place"),
+                );
+            }
+            Err(_) => {}
+        }
+    } else if service.project.home.as_ref().is_some_and(|home| home != "/" && below(home, &path).is_some()) {
+        service.warn_at(
+            source,
+            KEY,
+            format!("{path} is a path on the machine; use a relative path to ship local files"),
+        );
+    } else if !item.read_only && below("/usr", &path).is_some() {
+        service.warn_at(
+            source,
+            KEY,
+            format!("{path} cannot be created or written: /usr is read-only on the machines"),
+        );
+    }
+    if is_data {
+        pin(
+            service,
+            item,
+            Volume { source: path.clone(), read_only: item.read_only, owned: source.is_local },
+        )?;
+    }
+    Ok(MountSource::Host {
+        path,
+        create: source.is_local || (may_create && item.node.get("bind").is_some()),
+        seed,
+    })
+}
