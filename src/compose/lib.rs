@@ -21,6 +21,8 @@ mod resolve;
 mod schema;
 mod shell_words;
 mod short_syntax;
+#[cfg(test)]
+mod tests;
 mod translate;
 mod validate;
 mod yaml;

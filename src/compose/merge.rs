@@ -11,7 +11,7 @@ use crate::schema::Kind;
 ///
 /// Tags stay in the result, because one tag applies to both an extended service and an earlier file.
 pub fn merge(base: &mut Node, overlay: Node, kind: &Kind) {
-    let is_atomic = matches!(kind.base(), Kind::Any | Kind::Command | Kind::Variable);
+    let is_atomic = matches!(kind.base(), Kind::Command | Kind::Variable);
     if is_atomic || overlay.tag.is_some() || base.tag == Some(Tag::Reset) {
         *base = overlay;
         return;
@@ -66,7 +66,11 @@ pub fn target_key(mount: &Node) -> String {
     clean(mount.text(if mount.is_set("target") { "target" } else { "source" }))
 }
 
-pub fn grant_key(grant: &Node) -> String {
+pub fn config_key(grant: &Node) -> String {
+    grant.nonzero("target").map_or_else(|| format!("/{}", grant.text("source")), Node::string)
+}
+
+pub fn secret_key(grant: &Node) -> String {
     grant.nonzero("target").map_or_else(|| format!("/run/secrets/{}", grant.text("source")), Node::string)
 }
 

@@ -59,6 +59,8 @@ pub(crate) fn to_json(node: &Node, kind: &Kind) -> Json {
         (Value::Int(mode), Kind::FileMode) => json!(format!("0{mode:o}")),
         (Value::Int(value), _) => json!(value),
         (Value::Float(value), _) if value.fract() == 0.0 && value.abs() < 1e18 => json!(*value as i64),
+        // Docker Compose keeps these in single precision.
+        (Value::Float(value), Kind::Float) => json!((*value as f32).to_string().parse().unwrap_or(*value)),
         (Value::Float(value), _) => json!(value),
         (Value::Text(text), _) => json!(text.replace('$', "$$")),
         (Value::Timestamp(text), _) => json!(text.replace(' ', "T") + "Z"),
@@ -80,7 +82,8 @@ pub(crate) fn to_json(node: &Node, kind: &Kind) -> Json {
 
 fn is_printed(key: &str, value: &Node, kind: &Kind) -> bool {
     let is_section = matches!(kind.base(), Kind::Object(_)) && !value.is_null();
-    !key.starts_with("x-") && (!value.is_zero() || is_section || matches!(kind, Kind::Explicit(_)))
+    let is_hidden = key.starts_with("x-") || key == "pull_refresh_after";
+    !is_hidden && (!value.is_zero() || is_section || matches!(kind, Kind::Explicit(_)))
 }
 
 fn yaml_lines(value: &Json) -> Vec<String> {

@@ -102,12 +102,9 @@ const HOSTS: Kind = Short(short::extra_hosts, &SET);
 const OPTIONS: Kind = Named(&Label);
 const ULIMITS: Kind =
     Named(&Short(short::ulimit, &Object(&[("soft hard", Required(&Int)), ("single", Int)])));
-const GRANTS: Kind = Keyed(
-    merge::grant_key,
-    &Short(
-        |node| short::field(node, "source"),
-        &Object(&[("source target uid gid", Text), ("mode", Explicit(&FileMode))]),
-    ),
+const GRANT: Kind = Short(
+    |node| short::field(node, "source"),
+    &Object(&[("source target uid gid", Text), ("mode", Explicit(&FileMode))]),
 );
 
 #[rustfmt::skip]
@@ -181,7 +178,8 @@ pub static SERVICE: Kind = Object(&[
     ("extra_hosts", HOSTS),
     ("storage_opt", OPTIONS),
     ("ulimits", ULIMITS),
-    ("configs secrets", GRANTS),
+    ("configs", Keyed(merge::config_key, &GRANT)),
+    ("secrets", Keyed(merge::secret_key, &GRANT)),
     ("ports", Short(short::ports, &Keyed(merge::port_key, &PORT))),
     ("volumes", Keyed(merge::target_key, &Short(short::mount, &MOUNT))),
     ("devices", Keyed(merge::target_key, &Short(short::device, &Object(&[
@@ -276,7 +274,7 @@ const BUILD: Kind = Object(&[
     ("ssh", Short(short::ssh, &SET)),
     ("shm_size", Bytes),
     ("extra_hosts", HOSTS),
-    ("secrets", GRANTS),
+    ("secrets", Keyed(merge::secret_key, &GRANT)),
     ("ulimits", ULIMITS),
 ]);
 

@@ -22,7 +22,8 @@ pub fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
     let mut reparsed_bytes = 0;
     loop {
         let error = match Parser::new_from_str(&text).collect::<Result<Vec<_>, _>>() {
-            Ok(events) => {
+            Ok(mut events) => {
+                trim_final_block(&text, &mut events);
                 let (events, anchors) = (events.into_iter(), BTreeMap::new());
                 return Builder { events, anchors, aliases: 0, start: &source.start, report }.documents();
             }
@@ -36,6 +37,18 @@ pub fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
                 false => format!("invalid YAML: {}", error.info()),
             }));
         }
+    }
+}
+
+/// Removes the line feed that the parser adds to a block scalar at the end of a file that has none.
+fn trim_final_block(text: &str, events: &mut [(Event, Span)]) {
+    let last_line = text.rsplit('\n').next().unwrap_or_default().trim_start();
+    if let Some((Event::Scalar(value, ScalarStyle::Literal | ScalarStyle::Folded, ..), _)) =
+        events.iter_mut().rfind(|(event, _)| matches!(event, Event::Scalar(..)))
+        && !last_line.is_empty()
+        && value.ends_with(&format!("{last_line}\n"))
+    {
+        value.to_mut().pop();
     }
 }
 

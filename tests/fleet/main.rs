@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod cluster;
+mod compose;
 mod degraded;
 mod original;
 mod quadlet;

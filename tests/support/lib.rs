@@ -9,6 +9,7 @@
 )]
 
 pub mod churn;
+pub mod compose;
 pub mod console;
 pub mod dns;
 pub mod etcd;

@@ -1,0 +1,127 @@
+//! The translation to services.
+
+use serde_json::json;
+
+use super::{project, service};
+use crate::schema::{self, Kind};
+
+const OPTIONS: &str = "/spec/workload/container/options";
+const SOURCE: &str = "/spec/workload/container/mounts/0/source";
+
+#[test]
+fn keys_become_fields_of_the_definition() {
+    let pinned =
+        |source: &str, read_only, owned| json!([{"source": source, "readOnly": read_only, "owned": owned}]);
+    let file = |id, mode| json!({"content": "dg==", "permissions": {"uid": id, "gid": id, "mode": mode}});
+    #[rustfmt::skip]
+    let cases = [
+        ("environment: {A: $$a}",              "/confidential/environment", json!({"A": "$a"})),
+        ("healthcheck: {disable: true}",       "/confidential/healthCheck/test", json!(["NONE"])),
+        ("healthcheck: {start_period: 10m}",   "/spec/update/timeoutMs", json!(840_000)),
+        ("deploy: {update_config: {delay: 1s}}", "/spec/update/onFailure", json!("rollback")),
+        ("restart: on-failure:3",              "/spec/workload/container/restart/maxAttempts", json!(3)),
+        ("init: true\nulimits: {nofile: 9}",   OPTIONS, json!(["--init", "--ulimit=nofile=9:9"])),
+        ("deploy: {resources: {limits: {cpus: '.5', memory: 1k}}}", OPTIONS, json!(["--cpus=0.5", "--memory=1024"])),
+        ("network_mode: host\ndns: 10.0.0.1",  OPTIONS, json!(["--network=host", "--dns=10.0.0.1"])),
+        ("network_mode: host",                 "/spec/placement/maxPerMachine", json!(1)),
+        ("networks: [host]\n\nnetworks: {host: {external: true}}", OPTIONS, json!(["--network=host"])),
+        ("ports: ['53:5353/udp', '[::]:53:5353/udp']", "/spec/network/ports", json!([{"published": 53, "target": 5353, "protocol": "udp"}])),
+        ("hostname: WWW\n\n  b: {image: b, links: ['web:site']}", "/spec/network/networks/shop_default/names", json!(["shop_web", "site", "web", "www"])),
+        ("\n\n  b: {image: b, depends_on: {web: {condition: service_completed_successfully}}}", "/spec/job", json!(true)),
+        ("depends_on: {b: {condition: service_healthy}}\n\n  b: {image: b}", "/spec/dependsOn", json!({"shop-b": "ready"})),
+        ("deploy: {placement: {constraints: [node.labels.Disk != hdd]}}", "/spec/placement/constraints",
+            json!([{"attribute": {"metadata": "Disk"}, "values": ["hdd"], "negated": true}])),
+        ("volumes: ['db:/a', 'db:/b:ro']\n\nvolumes: {db: }", "/spec/volumes", pinned("shop_db", false, true)),
+        ("volumes: ['db:/a']\n\nvolumes: {db: {external: true}}", SOURCE, json!({"volume": {"name": "db", "create": null}})),
+        ("volumes: [/var/cache]",              "/spec/volumes", pinned("shop_web_var-cache", false, true)),
+        ("volumes: [/cache]\nscale: 2",        OPTIONS, json!(["--volume=/cache"])),
+        ("volumes: ['/srv//db/:/a']",          "/spec/volumes", pinned("/srv/db", false, false)),
+        ("volumes: ['../../db:/a']",           "/spec/volumes", pinned("/var/lib/proa/stacks/shop/_parent/_parent/db", false, true)),
+        ("volumes: ['/run/a:/a', '/srv:/b:ro']", "/spec/volumes", json!([])),
+        ("volumes_from: ['b:ro']\n\n  b: {image: b, volumes: [/data]}", "/spec/volumes", pinned("shop_b_data", true, true)),
+        ("volumes: ['./conf:/a:ro']\n\n  b: {image: b, volumes: ['./conf/sub:/a']}", "/spec/volumes", pinned("/var/lib/proa/stacks/shop/conf", true, true)),
+        ("volumes: ['./conf:/a']",             SOURCE, json!({"host": {"path": "/var/lib/proa/stacks/shop/conf", "create": true, "seed": "a"}})),
+        ("volumes: ['./conf:/a']",             "/confidential/files/a~1file", file(1000, 0o664)),
+        ("volumes: ['./conf:/a:ro']",          "/confidential/files/a~1file", file(0, 0o644)),
+        ("volumes: ['$PWD/conf/file:/a']",     SOURCE, json!({"shipped": "a"})),
+        ("secrets: [s]\n\nsecrets: {s: {environment: SET}}", "/confidential/files/run-secrets-s", file(0, 0o444)),
+        ("configs: [c]\n\nconfigs: {c: {file: conf/file}}", "/confidential/files/c", file(0, 0o444)),
+        ("secrets: [s]\n\nsecrets: {s: {external: true, name: token}}", "/spec/secrets", json!(["token"])),
+    ];
+    for (keys, pointer, want) in cases {
+        let (services, _) = service(keys).with("conf/file", "v").translate().unwrap();
+        assert_eq!(services["shop-web"].pointer(pointer), Some(&want), "{keys}");
+    }
+}
+
+#[test]
+fn interpolated_passwords_stay_out_of_the_public_part_and_the_warnings() {
+    let keys = "environment: [A=$SECRET, B=a$hunter2, 'C:$SECRET']\ncommand: $SECRET; a\nlabels: [a=$SECRET]\nhealthcheck: {test: $SECRET}";
+    let (services, warnings) = service(keys).translate().unwrap();
+    assert!(!services["shop-web"]["spec"].to_string().contains(super::SECRET));
+    assert_eq!(warnings.lines().count(), 3, "{warnings}");
+}
+
+#[test]
+fn unsupported_keys_are_refused_with_line_and_reason() {
+    project("services:\n  web:\n    build: .")
+        .assert_refused(":3: services.web.build: the cluster does not build images; build and push");
+    project("services: {web: {image: 'a:$EMPTY'}}").assert_refused("invalid image reference");
+    #[rustfmt::skip]
+    let cases = [
+        ("pid: container:a",                  "4: services.web.pid: sharing another container's namespace"),
+        ("scale: 2\nvolumes: ['/srv:/srv']",  "5: services.web.volumes: several replicas cannot write to /srv"),
+        (r"volumes: ['C:\data:/data']",       "4: services.web.volumes: the source is a Windows path"),
+        ("ports: [1/sctp]",                   "4: services.web.ports: expected the protocol tcp or udp"),
+        ("secrets: [s]\n\nsecrets: {s: {file: no}}", "4: services.web.secrets: cannot read /src/shop/no"),
+        ("secrets: [s]\n\nsecrets: {s: {environment: $SECRET}}", "4: services.web.secrets: secrets.s.environment does not"),
+        ("\n\nnetworks: {default: {driver: macvlan}}", "5: networks.default.driver: expected bridge or overlay"),
+    ];
+    for (keys, want) in cases {
+        service(keys).assert_refused(&format!("compose.yaml:{want}"));
+    }
+}
+
+/// For each leaf of the schema, a value that sets only that leaf and the keys that are required next to it.
+fn samples(kind: &Kind) -> Vec<String> {
+    match kind.base() {
+        Kind::Object(_) => {
+            let required = kind.fields().filter(|(_, kind)| matches!(kind, Kind::Required(_)));
+            let required: Vec<_> =
+                required.map(|(key, kind)| format!("{key}: {}", samples(kind)[0])).collect();
+            let required = &required.join(", ");
+            let entries = |(key, kind)| {
+                samples(kind).into_iter().map(move |it| format!("{{<<: {{{required}}}, {key}: {it}}}"))
+            };
+            kind.fields().flat_map(entries).collect()
+        }
+        Kind::List(_) | Kind::Keyed(..) | Kind::Command => {
+            samples(kind.element()).iter().map(|it| format!("[{it}]")).collect()
+        }
+        Kind::Named(element) => samples(element).iter().map(|it| format!("{{default: {it}}}")).collect(),
+        Kind::OneOf(choices) => vec![choices[choices.len() - 1].to_owned()],
+        Kind::Bool => vec!["true".to_owned()],
+        Kind::Duration => vec!["7s".to_owned()],
+        _ => vec!["'7'".to_owned()],
+    }
+}
+
+#[test]
+fn no_service_key_is_silently_ignored() {
+    let plain = service("").translate();
+    for (key, kind) in schema::SERVICE.fields() {
+        for value in samples(kind) {
+            let outcome = service(&format!("{key}: {value}")).translate();
+            assert_ne!(outcome, plain, "{key}: {value}");
+            assert!(!outcome.is_err_and(|error| error.contains("invalid YAML")), "{key}: {value}");
+        }
+    }
+}
+
+#[test]
+fn every_service_key_is_in_the_manual() {
+    let manual = include_str!("../../../docs/compose.md");
+    for (key, _) in schema::SERVICE.fields() {
+        assert!(manual.contains(&format!("`{key}`")), "{key}");
+    }
+}

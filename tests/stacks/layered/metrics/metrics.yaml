@@ -1,0 +1,5 @@
+services:
+  metrics:
+    image: example.com/metrics:${TAG:?}
+    environment: [TAG]
+    volumes: ["./series:/series"]
