@@ -377,6 +377,7 @@ pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fl
     if command_word(&words) == Some("ssh") {
         return Err(old_flags::no_ssh("ssh"));
     }
+    let words = super::compose::with_stdin_path(command_word(&words), words);
     let mut parsed = Fleetctl::from_args(&["fleetctl"], &words)?;
     let from_env = |name: &str| env(name).filter(|value| !value.is_empty());
     if parsed.endpoint.is_none() && from_env("FLEETCTL_TUNNEL").is_some() {

@@ -10,6 +10,8 @@ use proa_fleet_model::service::{container::Permissions, name::Name, spec::Stack}
 
 use super::Error;
 
+const STDIN_PATH: &str = "/dev/stdin";
+
 /// Print the resolved model of a Compose project, without contacting the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "config")]
@@ -76,10 +78,19 @@ pub struct Loaded {
     pub inactive: Vec<Name>,
 }
 
+/// Replaces `-` in the arguments of a command that reads Compose files, because argh takes it for a flag.
+pub fn with_stdin_path<'a>(command: Option<&str>, words: Vec<&'a str>) -> Vec<&'a str> {
+    let reads_compose = matches!(command, Some("config" | "down" | "up" | "verify"));
+    words.into_iter().map(|word| if reads_compose && word == STDIN { STDIN_PATH } else { word }).collect()
+}
+
 /// Whether a command-line argument refers to a Compose project.
 pub fn is_compose(argument: &str) -> bool {
     let name = argument.to_ascii_lowercase();
-    argument == STDIN || name.ends_with(".yml") || name.ends_with(".yaml") || Path::new(argument).is_dir()
+    [STDIN, STDIN_PATH].contains(&argument)
+        || name.ends_with(".yml")
+        || name.ends_with(".yaml")
+        || Path::new(argument).is_dir()
 }
 
 /// Reads and translates a project, and prints its warnings. The error has one line per problem.
@@ -170,7 +181,11 @@ fn options(selection: &Selection) -> Result<Options, String> {
     Ok(Options {
         working_directory: logical.unwrap_or_else(|| physical.to_string_lossy().into_owned()),
         environment: variables.collect(),
-        files: selection.files.clone(),
+        files: selection
+            .files
+            .iter()
+            .map(|it| if it == STDIN_PATH { STDIN } else { it }.to_owned())
+            .collect(),
         project: selection.project.clone(),
         profiles: selection.profiles.clone(),
         env_files: selection.env_files.clone(),

@@ -63,6 +63,26 @@ fn interpolated_passwords_stay_out_of_the_public_part_and_the_warnings() {
 }
 
 #[test]
+fn a_writable_volume_limits_a_service_to_one_replica() {
+    let (services, warnings) = service("scale: 2\nvolumes: ['/srv:/srv']").translate().unwrap();
+    assert_eq!(services["shop-web"]["replicas"], 1);
+    assert!(warnings.starts_with("compose.yaml:4: services.web.scale has no effect"), "{warnings}");
+}
+
+#[test]
+fn a_remote_volume_is_never_created_empty() {
+    for volume in ["driver: glusterfs", "driver_opts: {type: cifs, o: password=$SECRET}"] {
+        let keys = format!("volumes: ['db:/db']\n\nvolumes: {{db: {{{volume}}}}}");
+        let (services, warnings) = service(&keys).translate().unwrap();
+        assert_eq!(
+            services["shop-web"].pointer(SOURCE),
+            Some(&json!({"volume": {"name": "shop_db", "create": null}}))
+        );
+        assert!(warnings.contains("create the local volume shop_db"), "{warnings}");
+    }
+}
+
+#[test]
 fn unsupported_keys_are_refused_with_line_and_reason() {
     project("services:\n  web:\n    build: .")
         .assert_refused(":3: services.web.build: the cluster does not build images; build and push");
@@ -70,7 +90,6 @@ fn unsupported_keys_are_refused_with_line_and_reason() {
     #[rustfmt::skip]
     let cases = [
         ("pid: container:a",                  "4: services.web.pid: sharing another container's namespace"),
-        ("scale: 2\nvolumes: ['/srv:/srv']",  "5: services.web.volumes: several replicas cannot write to /srv"),
         (r"volumes: ['C:\data:/data']",       "4: services.web.volumes: the source is a Windows path"),
         ("ports: [1/sctp]",                   "4: services.web.ports: expected the protocol tcp or udp"),
         ("secrets: [s]\n\nsecrets: {s: {file: no}}", "4: services.web.secrets: cannot read /src/shop/no"),

@@ -38,6 +38,8 @@ fn mode(service: &mut Service) {
     service.spec.global = mode.starts_with("global");
     if service.spec.global {
         service.ignore("deploy.replicas", "a global service has one replica on each machine");
+    } else {
+        service.replicas = count(service.node, "deploy.replicas").or(count(service.node, "scale"));
     }
 }
 

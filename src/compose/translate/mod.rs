@@ -76,6 +76,7 @@ pub fn translate(
             name,
             node,
             findings: &mut findings,
+            replicas: None,
             spec: Spec::default(),
             container: Container::default(),
             confidential: Confidential::default(),
@@ -149,6 +150,7 @@ struct Service<'a> {
     name: &'a str,
     node: &'a Node,
     findings: &'a mut Findings,
+    replicas: Option<u32>,
     spec: Spec,
     container: Container,
     confidential: Confidential,
@@ -165,13 +167,8 @@ impl Service<'_> {
         mounts::translate(&mut self);
         shipping::secrets_and_configs(&mut self);
         self.findings.stack_bytes += self.confidential_bytes;
-        let replicas = self.replicas();
         let spec = Spec { workload: Workload::Container(Box::new(self.container)), ..self.spec };
-        Definition { replicas, spec, confidential: self.confidential }
-    }
-
-    fn replicas(&self) -> Option<u32> {
-        count(self.node, "deploy.replicas").or(count(self.node, "scale")).filter(|_| !self.spec.global)
+        Definition { replicas: self.replicas, spec, confidential: self.confidential }
     }
 
     fn path(&self, key: &str) -> String {

@@ -89,9 +89,17 @@ pub fn translate(service: &mut Service) {
         .spec
         .volumes
         .retain(|it| !it.read_only || !all.contains(&Volume { read_only: false, ..it.clone() }));
-    if all.iter().any(|it| !it.read_only) && service.node.text("deploy.update_config.order") == "start-first"
-    {
+    let Some(written) = all.iter().find(|it| !it.read_only) else { return };
+    if service.node.text("deploy.update_config.order") == "start-first" {
         service.ignore("deploy.update_config.order", "a service that writes to a volume stops first");
+    }
+    if service.replicas > Some(1) {
+        let reason = format!(
+            "one replica runs, because {} can have only one writer; mount it read-only, or use mode: global",
+            written.source
+        );
+        service.ignore(if service.node.is_set("scale") { "scale" } else { "deploy.replicas" }, &reason);
+        service.replicas = Some(1);
     }
 }
 
@@ -147,7 +155,7 @@ fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<Moun
         }
         ("bind", Some(source)) => return bind(service, item, source, target).map(Some),
         ("volume", Some(source)) => return named_volume(service, item, &source.string()).map(Some),
-        ("volume", None) if service.replicas() > Some(1) && item.owner == service.name => {
+        ("volume", None) if service.replicas > Some(1) && item.owner == service.name => {
             service.warn_at(
                 node,
                 KEY,
@@ -157,7 +165,11 @@ fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<Moun
         }
         ("volume", None) => {
             let name = format!("{}_{}_{}", service.project.name, item.owner, escape(target));
-            pin(service, item, Volume { source: name.clone(), read_only: item.read_only, owned: true })?;
+            service.spec.volumes.insert(Volume {
+                source: name.clone(),
+                read_only: item.read_only,
+                owned: true,
+            });
             let create = Some(create_options(node, "volume.labels", "label").collect());
             return Ok(Some(MountSource::Volume { name, create }));
         }
@@ -183,40 +195,25 @@ pub fn escape(path: &str) -> String {
     bytes.collect()
 }
 
-fn pin(service: &mut Service, item: Item, volume: Volume) -> Result<(), String> {
-    if !item.read_only && service.replicas() > Some(1) {
-        return Err(format!(
-            "several replicas cannot write to {}; mount it read-only, or use one replica or mode: global",
-            volume.source
-        ));
-    }
-    service.spec.volumes.insert(volume);
-    Ok(())
-}
-
 fn create_options(node: &Node, key: &str, option: &str) -> impl Iterator<Item = String> {
     node.map(key).map(move |(name, value)| format!("--{option}={name}={}", value.string()))
 }
 
 fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSource, String> {
     let volume = service.project.root.entry(KEY, key).expect("references are validated");
-    let (path, name, owned) = (format!("volumes.{key}"), volume.text("name"), !volume.is_set("external"));
-    if volume.text("driver") != "local" {
-        service.findings.refuse(
-            volume,
-            &path,
-            "driver",
-            "volume plugins are not supported; remove the driver to use a local volume",
-        );
-    }
+    let (path, name) = (format!("volumes.{key}"), volume.text("name"));
     let file_system = volume.text("driver_opts.type");
-    if matches!(file_system, "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs") {
-        service.findings.refuse(
-            volume,
-            &path,
-            "driver_opts.type",
-            "the kernel has no network file systems; remove driver_opts to use a local volume",
+    let is_plugin = !matches!(volume.text("driver"), "" | "local");
+    // The data of such a volume is elsewhere, so it must never be created empty.
+    let is_remote =
+        is_plugin || matches!(file_system, "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs");
+    let owned = !volume.is_set("external") && !is_remote;
+    if is_remote {
+        let reason = format!(
+            "volume plugins and network file systems are not supported; before deploying, create the local \
+             volume {name} on the service's machine and copy the data into it"
         );
+        service.findings.ignore(volume, &path, if is_plugin { "driver" } else { "driver_opts" }, &reason);
     }
     if volume.get("driver_opts.device").is_some_and(|device| device.is_local) {
         service.findings.refuse(
@@ -228,7 +225,7 @@ fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSou
     }
     name.parse::<Name>().map_err(|error| format!("volume {key}: {error}"))?;
     if file_system != "tmpfs" {
-        pin(service, item, Volume { source: name.to_owned(), read_only: item.read_only, owned })?;
+        service.spec.volumes.insert(Volume { source: name.to_owned(), read_only: item.read_only, owned });
     }
     let options =
         [(volume, "driver_opts", "opt"), (volume, "labels", "label"), (item.node, "volume.labels", "label")];
@@ -283,11 +280,11 @@ fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Resul
         );
     }
     if is_data {
-        pin(
-            service,
-            item,
-            Volume { source: path.clone(), read_only: item.read_only, owned: source.is_local },
-        )?;
+        service.spec.volumes.insert(Volume {
+            source: path.clone(),
+            read_only: item.read_only,
+            owned: source.is_local,
+        });
     }
     Ok(MountSource::Host {
         path,
