@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt, rc::Rc};
 use proa_base::text::printable;
 
 /// The limit for all that aliases, variables, port ranges, `include` and `extends` produce.
-/// It allows about 400,000 values; a large real project has 10,000.
+/// It allows up to 400,000 values; a large real project has 10,000.
 const MAX_EXPANDED_BYTES: usize = 32 << 20;
 
 pub(crate) type Result<T, E = Diagnostic> = std::result::Result<T, E>;

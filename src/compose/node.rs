@@ -6,6 +6,8 @@ use crate::diagnostic::{Diagnostic, Position};
 
 /// The approximate memory of a node, without its text.
 const NODE_BYTES: usize = 64;
+/// The additional memory of a mapping, which allocates room for several entries.
+const MAP_BYTES: usize = 256;
 
 pub type Map = BTreeMap<String, Node>;
 
@@ -191,7 +193,9 @@ impl Node {
             + match &self.value {
                 Value::Text(text) => text.len(),
                 Value::List(items) => items.iter().map(Self::size_bytes).sum(),
-                Value::Map(map) => map.iter().map(|(key, value)| key.len() + value.size_bytes()).sum(),
+                Value::Map(map) => {
+                    map.iter().fold(MAP_BYTES, |sum, (key, value)| sum + key.len() + value.size_bytes())
+                }
                 _ => 0,
             }
     }

@@ -7,7 +7,7 @@ use crate::node::{Map, Node};
 use crate::{resolve, schema};
 
 /// Also bounds the recursion through `depends_on`.
-const MAX_SERVICES: usize = 1_000;
+const MAX_SERVICES: usize = 500;
 
 /// Service keys and their equivalents in `deploy`.
 pub const EQUIVALENTS: [(&str, &str); 4] = [

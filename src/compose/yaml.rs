@@ -21,7 +21,7 @@ pub fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
     let mut text = source.text.clone();
     let mut reparsed_bytes = 0;
     loop {
-        let error = match Parser::new_from_str(&text).collect::<Result<Vec<_>, _>>() {
+        let error = match events(&text) {
             Ok(mut events) => {
                 trim_final_block(&text, &mut events);
                 let (events, anchors) = (events.into_iter(), BTreeMap::new());
@@ -34,10 +34,31 @@ pub fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
             let at = source.start.on_line(error.marker().line());
             return Err(at.diagnostic(match error.info().contains("recursion limit") {
                 true => too_deep(),
-                false => format!("invalid YAML: {}", error.info()),
+                false => format!("invalid YAML: {}{}", error.info(), whitespace_hint(&text)),
             }));
         }
     }
+}
+
+/// The parser's events. They end shortly after a limit is exceeded, which [`Builder`] then reports.
+fn events(text: &str) -> Result<Vec<(Event<'_>, Span)>, ScanError> {
+    let (mut depth, mut aliases) = (0, 0);
+    let within_limits = Parser::new_from_str(text).take_while(|event| {
+        match event {
+            Ok((Event::SequenceStart(..) | Event::MappingStart(..), _)) => depth += 1,
+            Ok((Event::SequenceEnd | Event::MappingEnd, _)) => depth -= 1,
+            Ok((Event::Alias(_), _)) => aliases += 1,
+            _ => {}
+        }
+        depth <= MAX_DEPTH + 2 && aliases <= MAX_ALIASES + 1
+    });
+    within_limits.collect()
+}
+
+/// Text that was copied from a web page often has no-break spaces, which editors do not show.
+fn whitespace_hint(text: &str) -> String {
+    let line = text.lines().position(|line| line.contains('\u{a0}'));
+    line.map(|index| format!("; line {} contains a no-break space (U+00A0)", index + 1)).unwrap_or_default()
 }
 
 /// Removes the line feed that the parser adds to a block scalar at the end of a file that has none.

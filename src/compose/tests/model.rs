@@ -61,6 +61,7 @@ fn files_saved_on_windows_give_the_same_model() {
         let save = |text: &str| encode(format!("\u{feff}{}", text.replace('\n', "\r\n")));
         assert_eq!(project(save("x-a: |\n  $A\n  b\n")).with(".env", save("A=é\n")).model()["x-a"], "é\nb\n");
     }
+    project("a:\u{a0}b\nc: d").assert_refused("line 1 contains a no-break space");
     project(b"a:\n  \xe9").assert_refused("compose.yaml:2: invalid UTF-8");
 }
 

@@ -18,8 +18,8 @@ use crate::files::Files;
 use crate::loader::Project;
 use crate::node::Node;
 
-/// The limit for the environment and files of all services: eight services of the maximum size.
-const MAX_STACK_BYTES: usize = 8 * MAX_CONFIDENTIAL_BYTES;
+/// The limit for the environment and files of all services: four services of the maximum size.
+const MAX_STACK_BYTES: usize = 4 * MAX_CONFIDENTIAL_BYTES;
 
 /// Space-separated service keys that have no effect, and the reason.
 #[rustfmt::skip]
