@@ -4,6 +4,8 @@
 //! change. Without a schedule it only looks: a store that does not answer, or a
 //! fleetd that was just started, stops nothing.
 
+mod support;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -30,6 +32,7 @@ use crate::{
     units_dir::{self, OnDisk, UnitsDir},
     watchdog,
 };
+pub use support::Support;
 
 /// Signals are hints: this is how late the truth can be seen without one.
 const LOOK: Duration = Duration::from_secs(1);
@@ -49,6 +52,8 @@ enum Error {
     Files(#[from] units_dir::Error),
     #[error(transparent)]
     Quadlet(#[from] quadlet::Error),
+    #[error("{0}")]
+    Prerequisite(String),
 }
 
 impl Error {
@@ -57,7 +62,7 @@ impl Error {
         match self {
             Self::Systemd(systemd::Error::Unavailable { .. }) => Some(Fault::Systemd),
             Self::Files(error) => Some(Fault::UnitsDirectory(error.to_string())),
-            Self::Systemd(systemd::Error::Refused { .. }) | Self::Quadlet(_) => None,
+            Self::Systemd(systemd::Error::Refused { .. }) | Self::Quadlet(_) | Self::Prerequisite(_) => None,
         }
     }
 }
@@ -77,6 +82,7 @@ pub struct Agent {
     scope: Scope,
     seen: BTreeMap<UnitName, ([String; 3], Millis)>,
     monitor: Monitor,
+    support: Support,
     /// Since when starts have been waiting for a disk probe.
     starts_waiting_since: Option<Instant>,
     /// Units that were first started while the machine was degraded, and whether each is failing now.
@@ -109,6 +115,7 @@ impl Agent {
         schedule: watch::Receiver<Option<Arc<Schedule>>>,
         states: watch::Sender<Option<Arc<States>>>,
         monitor: Monitor,
+        support: Support,
     ) -> Self {
         let scope = if generator.is_user { Scope::User } else { Scope::System };
         let (failures, complaints, seen) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -126,6 +133,7 @@ impl Agent {
             scope,
             seen,
             monitor,
+            support,
             starts_waiting_since: None,
             on_trial: BTreeMap::new(),
         }
@@ -187,8 +195,10 @@ impl Agent {
         }
         self.review_trials(&observed);
         self.hear_complaints(&observed).await;
-        self.publish(&observed, &words, desired);
+        self.support.refresh(&mut self.systemd, &words).await?;
+        self.publish(&observed, &words, schedule.as_deref());
         let Some(schedule) = schedule else { return Ok(false) };
+        self.support.secrets.sync(&schedule.secrets, |name| on_disk.contains_key(name));
         observed.retain(|name, _| !schedule.unreadable.contains(name));
         let plan = agent::plan(&schedule.units, &observed);
         self.perform(plan, &schedule, &on_disk).await
@@ -243,7 +253,7 @@ impl Agent {
         &mut self,
         observed: &Observed,
         words: &BTreeMap<UnitName, [String; 3]>,
-        desired: Option<&Desired>,
+        schedule: Option<&Schedule>,
     ) {
         let now = now();
         self.seen.retain(|name, _| words.contains_key(name));
@@ -258,7 +268,7 @@ impl Agent {
             let complaint =
                 || self.complaints.get(name)?.1.as_ref().map(|text| format!("systemd error: {text}"));
             let refusal = refusal.or_else(complaint);
-            let want = desired.and_then(|desired| desired.get(name));
+            let want = schedule.and_then(|schedule| schedule.units.get(name));
             let report = agent::report(have, want, &words[0], &words[1], seen.1, refusal);
             states.extend(report.map(|state| (name.clone(), state)));
         }
@@ -268,6 +278,7 @@ impl Agent {
                 states.insert(name.clone(), refused.clone());
             }
         }
+        self.support.annotate(&mut states, schedule);
         self.states.send_if_modified(|published| {
             let is_new = published.as_deref() != Some(&states);
             if is_new {
@@ -304,6 +315,10 @@ impl Agent {
             }
             let unit = action.unit().cloned();
             if unit.as_ref().is_some_and(|unit| skipped.contains(unit)) {
+                continue;
+            }
+            if self.support.blocks(&action, schedule) {
+                skipped.extend(unit);
                 continue;
             }
             watchdog::progress(LOOK);
@@ -401,6 +416,7 @@ impl Agent {
                 self.reload_due = false;
             }
             Action::Start(name, launched) => {
+                self.support.prepare_start(name, schedule).map_err(Error::Prerequisite)?;
                 self.systemd.start(name.as_str()).await?;
                 self.dir.write_record(name, launched)?;
             }

@@ -5,6 +5,7 @@
 
 mod exec;
 mod forward;
+mod services;
 
 use std::{
     collections::BTreeMap,
@@ -27,6 +28,7 @@ use proa_fleet_model::{
         CordonRecord, DesiredState, Key, MetadataRecord, PREFIX, cordons_prefix, machines_prefix,
         states_prefix as states_of,
     },
+    service::{commands::check_unmanaged, records::Phase},
     txn::{self, destroy_unit, set_metadata},
     unit_name::UnitName,
 };
@@ -106,6 +108,7 @@ impl Api {
                 user.change("restart unit", name.as_str(), self.restart_unit(&name)).await
             }
             Route::Exec(name) => user.change("exec", name.as_str(), self.exec(&name, request)).await,
+            Route::Service(route) => self.services(&user, route, request).await,
             Route::Discovery => Ok(json(StatusCode::OK, &discovery::document())),
             Route::PutUnit(name) => self.put_unit(&user, &name, request, is_own).await,
             Route::DeleteUnit(name) => user.change("destroy unit", &name, self.delete_unit(&name)).await,
@@ -133,7 +136,7 @@ impl Api {
                 user.change("uncordon", &machine.to_string(), uncordon).await?;
                 Ok(empty(StatusCode::NO_CONTENT))
             }
-            Route::Journal(name, wanted) if self.is_here(&name) => {
+            Route::Journal(name, wanted) if self.has_journal(&name).await? => {
                 let place = self.child(&request, if wanted.follow { Pool::Follow } else { Pool::Once })?;
                 let body = journal::journal(&name, self.scope(), wanted, place).map_err(broken)?;
                 Ok(text(body))
@@ -141,7 +144,9 @@ impl Api {
             Route::Status(name) if self.is_here(&name) => {
                 let _place = self.child(&request, Pool::Once)?;
                 let (code, output) = journal::status(&name, self.scope()).await.map_err(broken)?;
-                let mut response = text(full(output));
+                let is_viewer = journal_slots::viewer(&request).is_some();
+                let mut response =
+                    text(full(if is_viewer { journal::without_processes(&output) } else { output }));
                 response.headers_mut().insert(EXIT_STATUS, HeaderValue::from(code));
                 Ok(response)
             }
@@ -195,6 +200,11 @@ impl Api {
     async fn restart_unit(&self, name: &UnitName) -> Result<Response<Body>, ApiError> {
         for _ in 0..MAX_ATTEMPTS {
             let txn = judge_restart(name, self.existing(name).await?.unit)?;
+            check_unmanaged(
+                self.service_of(name).await?.catalog(),
+                name,
+                &[Phase::Starting, Phase::Running],
+            )?;
             if self.store.commit(&txn).await.map_err(no_store)?.is_some() {
                 return Ok(empty(StatusCode::NO_CONTENT));
             }
@@ -232,6 +242,9 @@ impl Api {
     }
 
     async fn set_unit(&self, name: &str, body: &api::Unit, is_own: bool) -> Result<Response<Body>, ApiError> {
+        if let Ok(name) = name.parse() {
+            check_unmanaged(self.service_of(&name).await?.catalog(), &name, &[])?;
+        }
         for _ in 0..MAX_ATTEMPTS {
             let existing = match name.parse::<UnitName>() {
                 Ok(name) => self.existing(&name).await?,

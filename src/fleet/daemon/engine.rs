@@ -14,7 +14,8 @@ use proa_fleet_model::{
     cluster::Cluster,
     engine::{self, Decision, Memory, Policy, View, Why},
     registry::{Key, LeaderRecord, LeaseId, Millis, PREFIX, Revision, machines_prefix},
-    txn::campaign,
+    service::plan::{self as services, Step},
+    txn::{campaign, depose},
 };
 use tokio::{
     sync::watch,
@@ -24,6 +25,7 @@ use tokio::{
 use crate::{
     config::Config,
     membership, original,
+    secrets::Vault,
     store::{Change, Changes, Store},
     watchdog,
 };
@@ -48,6 +50,7 @@ const ECHO: Duration = Duration::from_secs(5);
 /// `lease` holds the lease of the term, for whoever ends the process.
 pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<LeaseId>>) {
     let ttl = (config.reconcile_interval * INTERVALS_PER_TERM).max(SHORTEST_TERM);
+    let vault = Vault::new(store.clone(), Arc::clone(&config));
     loop {
         watchdog::progress(FOLLOW.max(config.reconcile_interval));
         match elect(&store, &config, ttl, &lease).await {
@@ -57,6 +60,7 @@ pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<
                     () = membership::keep(&store, id, ttl) => {}
                     () = watchdog::nested("scheduler", decide(&store, &config, term)) => {}
                     () = original::tell(&config) => {}
+                    () = vault.collect_garbage() => {}
                 }
                 lease.send_replace(None);
                 tracing::info!("this machine is no longer the cluster's scheduler");
@@ -79,7 +83,9 @@ async fn elect(
 ) -> Result<Option<(LeaseId, Revision)>, Error> {
     let prefix = Key::Leader.to_string();
     let snapshot = store.read(&prefix).await?;
-    if !snapshot.entries.is_empty() {
+    let leader = Cluster::from_entries(snapshot.entries).leader().cloned();
+    let outdated = leader.as_ref().filter(|it| it.record.as_ref().is_some_and(|record| !record.services));
+    if leader.is_some() && outdated.is_none() {
         // A change, or nothing for a while: both mean to look again.
         let mut changes = store.watch(&prefix, snapshot.revision);
         let pause = if config.watches { FOLLOW } else { config.reconcile_interval };
@@ -87,7 +93,14 @@ async fn elect(
         return Ok(None);
     }
     let id = store.grant(i64::try_from(ttl.as_secs()).expect("a term is short")).await?;
-    let record = LeaderRecord { machine: config.machine_id, version: env!("CARGO_PKG_VERSION").to_owned() };
+    let record = LeaderRecord {
+        machine: config.machine_id,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        services: true,
+    };
+    if let Some(outdated) = outdated {
+        store.commit(&depose(outdated.create_revision)).await?;
+    }
     lease.send_replace(Some(id));
     match store.commit(&campaign(&record, id)).await {
         Ok(Some(term)) => Ok(Some((id, term))),
@@ -111,16 +124,16 @@ enum Ended {
 /// Plans and writes until another engine is in office.
 async fn decide(store: &Store, config: &Config, term: Revision) {
     let started = Instant::now();
-    let mut memory = Memory::default();
+    let (mut memory, mut timers) = (Memory::default(), services::Memory::default());
     loop {
         watchdog::progress(RETRY_PAUSE);
         let reign = Reign { store, config, term, started };
-        match reign.stretch(&mut memory).await {
+        match reign.stretch(&mut memory, &mut timers).await {
             Ok(Ended::Resync) => {}
             Ok(Ended::Replaced) => return,
             Err(error) => {
                 // Suspicion starts over: while the store was silent nobody could be heard.
-                memory = Memory::default();
+                (memory, timers) = Default::default();
                 tracing::warn!("engine: {error}; scheduling is paused until the store responds");
                 sleep(RETRY_PAUSE).await;
             }
@@ -145,7 +158,7 @@ struct Picture {
 
 impl Reign<'_> {
     /// One full read, and planning on what the watch adds to it.
-    async fn stretch(&self, memory: &mut Memory) -> Result<Ended, Error> {
+    async fn stretch(&self, memory: &mut Memory, timers: &mut services::Memory) -> Result<Ended, Error> {
         let snapshot = self.store.read(PREFIX).await?;
         let changes = self.store.watch(PREFIX, snapshot.revision);
         let cluster = Cluster::from_entries(snapshot.entries);
@@ -164,7 +177,22 @@ impl Reign<'_> {
             if let Some(ended) = self.carry_out(&plan.decisions, &mut picture).await? {
                 return Ok(ended);
             }
-            let wake = plan.wake_at.map(|at| Duration::from_millis(at.0.saturating_sub(now.0)));
+            let is_lost = |machine| {
+                memory.lost_since(machine).is_some() && !picture.cluster.machines().contains_key(&machine)
+            };
+            let rollouts = match view {
+                View::Fresh => services::plan(&picture.cluster, timers, &is_lost, self.term, now),
+                View::Stale => services::Plan::default(),
+            };
+            let planned_at = picture.seen;
+            if let Some(ended) = self.take_steps(&rollouts.steps, &mut picture).await? {
+                return Ok(ended);
+            }
+            if picture.seen > planned_at {
+                continue;
+            }
+            let wake = plan.wake_at.into_iter().chain(rollouts.wake_at).min();
+            let wake = wake.map(|at| Duration::from_millis(at.0.saturating_sub(now.0)));
             let pause =
                 wake.map_or(self.config.reconcile_interval, |wake| wake.min(self.config.reconcile_interval));
             if !picture.wait(pause).await {
@@ -203,6 +231,24 @@ impl Reign<'_> {
             }
         }
         // A plan made from a picture without them would place units twice.
+        Ok((!picture.reach(newest).await).then_some(Ended::Resync))
+    }
+
+    /// Commits the service planner's steps, and waits until the watch shows them.
+    async fn take_steps(&self, steps: &[Step], picture: &mut Picture) -> Result<Option<Ended>, Error> {
+        let mut newest = picture.seen;
+        for step in steps {
+            watchdog::progress(self.config.reconcile_interval);
+            match self.store.commit(&step.txn).await? {
+                Some(revision) => {
+                    step.events.iter().for_each(|event| tracing::info!("{event}"));
+                    newest = newest.max(revision);
+                }
+                None if self.is_replaced().await? => return Ok(Some(Ended::Replaced)),
+                // The watch will bring the conflicting change, and with it the next plan.
+                None => {}
+            }
+        }
         Ok((!picture.reach(newest).await).then_some(Ended::Resync))
     }
 

@@ -129,9 +129,9 @@ pub async fn serve<F, Fut>(
 /// Why a request's body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BadBody {
-    /// More than [`MAX_BODY_BYTES`].
-    #[error("the request body is larger than {MAX_BODY_BYTES} bytes")]
-    TooLarge,
+    /// More than this limit.
+    #[error("the request body is larger than {0} bytes")]
+    TooLarge(usize),
     /// The client stopped in the middle of it.
     #[error("the request body was not received")]
     Lost,
@@ -142,10 +142,20 @@ pub enum BadBody {
 /// # Errors
 /// [`BadBody`].
 pub async fn read_body(body: Incoming) -> Result<Bytes, BadBody> {
-    let reading = Limited::new(body, MAX_BODY_BYTES).collect();
-    match tokio::time::timeout(BODY_TIMEOUT, reading).await {
+    read_body_up_to(body, MAX_BODY_BYTES).await
+}
+
+/// [`read_body`] with another limit, and a timeout in proportion.
+///
+/// # Errors
+/// [`BadBody`].
+pub async fn read_body_up_to(body: Incoming, limit_bytes: usize) -> Result<Bytes, BadBody> {
+    let reading = Limited::new(body, limit_bytes).collect();
+    match tokio::time::timeout(BODY_TIMEOUT * limit_bytes.div_ceil(MAX_BODY_BYTES) as u32, reading).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => Err(BadBody::TooLarge),
+        Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
+            Err(BadBody::TooLarge(limit_bytes))
+        }
         Ok(Err(_)) | Err(_) => Err(BadBody::Lost),
     }
 }

@@ -149,6 +149,14 @@ pub async fn status(unit: &UnitName, scope: Scope) -> io::Result<(i32, Vec<u8>)>
     tokio::time::timeout(STATUS_TIMEOUT, run).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
+/// The output of [`status`] without its process tree, whose command lines may contain passwords. The tree ends
+/// at the empty line before the log; systemd escapes line breaks in arguments.
+pub fn without_processes(status: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(status);
+    let Some((head, rest)) = text.split_once(" CGroup: ") else { return status.to_vec() };
+    format!("{}\n\n{}", head.trim_end(), rest.split_once("\n\n").map_or("", |(_, log)| log)).into_bytes()
+}
+
 /// The last complaint of systemd itself about a unit, such as what is wrong in its file.
 pub async fn complaint(unit: &UnitName, scope: Scope) -> Option<String> {
     let mut command = Command::new("journalctl");

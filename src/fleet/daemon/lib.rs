@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Each goes on by itself when the store or systemd does not answer; none ever
-//! stops a unit because of that. Ending the process leaves units running: the
+//! stops a unit because of that, unless the unit has a lock.
+//! Ending the process leaves units running: the
 //! next one finds them in the units directory and adopts them. (The original
 //! stops every unit when its daemon is asked to end; that turned a restart of
 //! the daemon into an outage.)
@@ -23,11 +24,15 @@ pub mod config;
 mod discovery;
 mod disk_probe;
 mod engine;
+mod fence;
 mod health;
+mod host;
 mod http;
 pub mod journal;
 mod journal_slots;
+mod locks;
 mod membership;
+mod network_starter;
 mod original;
 mod patch;
 mod people;
@@ -36,6 +41,7 @@ mod quadlet;
 mod reporter;
 mod route;
 mod schedule;
+mod secrets;
 mod serve;
 mod store;
 mod systemd;

@@ -106,6 +106,7 @@ fn record(config: &Config, boot: &str, degraded: Option<Degradation>) -> Machine
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot: boot.to_owned(),
         degraded,
+        host: Some(crate::host::describe()),
     }
 }
 

@@ -1,10 +1,13 @@
 //! Which request this is: paths, methods and queries of the API, decided without I/O.
 
+mod services;
+
 use http::{Method, StatusCode};
 use proa_base::ids::MachineId;
 use proa_fleet_model::{api::ApiError, unit_name::UnitName};
 
 use crate::journal::{MAX_LINES, Output, Request};
+pub use services::ServiceRoute;
 
 /// What a request asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub enum Route {
     PutCordon(Which),
     /// `DELETE /cordons/MACHINE`.
     DeleteCordon(Which),
+    /// Services, volumes and secrets.
+    Service(ServiceRoute),
 }
 
 /// A machine in a path.
@@ -77,6 +82,9 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let query = pairs(query)?;
     match (parts.as_slice(), method) {
+        ([first, ..], _) if services::COLLECTIONS.contains(first) => {
+            services::route(method, &parts, &query).map(Route::Service)
+        }
         (["units"], &Method::GET) => Ok(Route::Units(only_token(&query)?)),
         (["units", name], &Method::GET) => Ok(Route::Unit((*name).to_owned())),
         (["units", name], &Method::PUT) => Ok(Route::PutUnit((*name).to_owned())),

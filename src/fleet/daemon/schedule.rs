@@ -14,16 +14,22 @@ use proa_etcd_client::Error;
 use proa_fleet_model::{
     agent::Desired,
     cluster::Cluster,
-    registry::{Key, Revision, schedule_prefix},
+    registry::{Key, Millis, PREFIX, Revision, schedule_prefix},
+    requirements::Requirements,
+    service::records::CatalogKey,
     unit_file::{UnitFile, UnitHash},
-    unit_name::UnitName,
+    unit_name::{UnitName, UnitType},
 };
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{sleep, sleep_until},
 };
 
 use crate::{
+    secrets::{
+        Vault,
+        delivery::{self, Delivery},
+    },
     store::{Change, Place, Store},
     watchdog,
 };
@@ -44,11 +50,18 @@ pub struct Schedule {
     pub unreadable: BTreeSet<UnitName>,
     /// The files of `units`.
     pub files: BTreeMap<UnitHash, Arc<UnitFile>>,
+    /// The `[X-Fleet]` sections of `units`.
+    pub requirements: BTreeMap<UnitName, Requirements>,
+    /// Their secrets.
+    pub secrets: Delivery,
+    /// The last runs of their timers, on any machine.
+    pub last_runs: BTreeMap<UnitName, Millis>,
 }
 
 /// Follows the schedule until the task is dropped.
 pub async fn run(
     store: Store,
+    vault: Vault,
     machine: MachineId,
     watches: bool,
     schedule: watch::Sender<Option<Arc<Schedule>>>,
@@ -58,7 +71,7 @@ pub async fn run(
     loop {
         watchdog::progress(RESYNC);
         let known = schedule.borrow().clone().unwrap_or_default();
-        match follow(&store, machine, watches, known, &mut newest, &schedule).await {
+        match follow(&store, &vault, machine, watches, known, &mut newest, &schedule).await {
             Ok(()) => quiet = false,
             Err(error) => {
                 if !quiet {
@@ -85,6 +98,7 @@ enum Unread {
 /// One full read, and then the watch until it is time for the next read.
 async fn follow(
     store: &Store,
+    vault: &Vault,
     machine: MachineId,
     watches: bool,
     known: Arc<Schedule>,
@@ -98,7 +112,7 @@ async fn follow(
     }
     *newest = snapshot.revision;
     let mut cluster = Cluster::from_entries(snapshot.entries);
-    let mut current = gather(store, machine, &cluster, known).await?;
+    let mut current = gather(store, vault, machine, &cluster, known).await?;
     schedule.send_replace(Some(Arc::clone(&current)));
     if !watches {
         sleep(POLL).await;
@@ -106,23 +120,29 @@ async fn follow(
     }
     let mut changes = store.watch(&prefix, snapshot.revision);
     let resync = tokio::time::Instant::now() + RESYNC;
-    while let Ok(change) =
-        timeout(resync.saturating_duration_since(tokio::time::Instant::now()), changes.next()).await
-    {
+    let mut secrets = store.watch(&format!("{PREFIX}secrets/"), snapshot.revision);
+    loop {
+        watchdog::progress(RESYNC);
+        let change = tokio::select! {
+            change = changes.next() => change,
+            change = secrets.next() => change,
+            () = sleep_until(resync) => return Ok(()),
+            () = sleep(POLL), if current.secrets.is_incomplete => return Ok(()),
+        };
         let Change::Events(revision, events) = change else { return Ok(()) };
         for event in events {
             cluster.apply(event);
         }
         *newest = revision.max(*newest);
-        current = gather(store, machine, &cluster, current).await?;
+        current = gather(store, vault, machine, &cluster, current).await?;
         schedule.send_replace(Some(Arc::clone(&current)));
     }
-    Ok(())
 }
 
 /// The schedule with its files: those that are known already, and the rest from the store.
 async fn gather(
     store: &Store,
+    vault: &Vault,
     machine: MachineId,
     cluster: &Cluster,
     known: Arc<Schedule>,
@@ -155,5 +175,18 @@ async fn gather(
             }
         }
     }
+    let requirements = schedule.units.iter().filter_map(|(name, record)| {
+        Some((name.clone(), Requirements::of(name, &schedule.files[&record.hash]).ok()?))
+    });
+    schedule.requirements = requirements.collect();
+    schedule.secrets = delivery::fetch(vault, &schedule.requirements, &known.secrets).await?;
+    schedule.last_runs = last_runs(store, &schedule.units).await?;
     Ok(Arc::new(schedule))
+}
+
+async fn last_runs(store: &Store, units: &Desired) -> Result<BTreeMap<UnitName, Millis>, Error> {
+    let timers = units.keys().filter(|name| name.unit_type() == UnitType::Timer);
+    let places: Vec<Place> = timers.map(|name| Place::Key(CatalogKey::Timer(name.clone()).into())).collect();
+    let records = Cluster::from_entries(store.read_together(&places).await?.entries);
+    Ok(records.catalog().timers.iter().map(|(name, stored)| (name.clone(), stored.record)).collect())
 }

@@ -13,15 +13,16 @@ use tokio::{
 };
 
 use crate::{
-    agent::Agent,
+    agent::{Agent, Support},
     api::Api,
     config::Config,
     engine,
     health::Monitor,
     http::{self, CannotListen},
-    membership, people,
+    locks, membership, network_starter, people,
     quadlet::Generator,
     reporter, schedule,
+    secrets::{Vault, rotation},
     store::Store,
     systemd::{Bus, Systemd},
     units_dir::{self, UnitsDir},
@@ -83,7 +84,12 @@ pub async fn run(config: Config) -> Result<(), Failed> {
             http::serve(listener, tls, stop, move |request| Arc::clone(&api).answer(request)).await;
         });
     }
+    let vault = Vault::new(store.clone(), Arc::clone(&config));
+    if !config.systemd_user {
+        tasks.spawn(network_starter::run(store.clone()));
+    }
     if let Some(pass) = config.pass.clone() {
+        tasks.spawn(rotation::run(vault.clone(), pass.file().with_file_name("secret-keys")));
         tasks.spawn(people::run(store.client(), pass, Arc::clone(&config)));
     }
     let (lease, lease_seen) = watch::channel(None);
@@ -97,7 +103,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let member = membership::run(store.clone(), Arc::clone(&config), dir.boot()?, lease, degradation_seen);
     tasks.spawn(watchdog.supervise("membership", member));
     let mut admitted = lease_seen.clone();
-    let follow = schedule::run(store.clone(), config.machine_id, config.watches, wanted);
+    let follow = schedule::run(store.clone(), vault, config.machine_id, config.watches, wanted);
     let follow = watchdog.supervise("schedule", follow);
     tasks.spawn(async move {
         // Before that it may be the copy of another machine, and the schedule that one's.
@@ -105,6 +111,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
             follow.await;
         }
     });
+    tasks.spawn(locks::run(store.clone(), Arc::clone(&config), lease_seen.clone(), wanted_seen.clone()));
     tasks.spawn(reporter::run(store.clone(), config.machine_id, lease_seen, states_seen));
     let systemd = Systemd::new(if config.systemd_user { Bus::of_user } else { Bus::of_system });
     let generator = Generator {
@@ -112,7 +119,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         folder: config.units_directory.join(".quadlet"),
         is_user: config.systemd_user,
     };
-    let agent = Agent::new(systemd, dir, generator, wanted_seen, states, monitor);
+    let agent = Agent::new(systemd, dir, generator, wanted_seen, states, monitor, Support::new(&config));
     tasks.spawn(watchdog.supervise("agent", agent.run()));
     if config.engine {
         tasks.spawn(watchdog.supervise("engine", engine::run(store.clone(), Arc::clone(&config), term)));

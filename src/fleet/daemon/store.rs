@@ -1,5 +1,7 @@
 //! The registry in the store: the model's plain data as requests, and answers as plain data.
 
+use std::collections::BTreeSet;
+
 use futures_util::StreamExt;
 use hyper::body::Bytes;
 use proa_etcd_api::{
@@ -85,6 +87,21 @@ impl Store {
     /// The client below, for what is not the registry's.
     pub fn client(&self) -> Client {
         self.client.clone()
+    }
+
+    /// A key space of this cluster outside its registry: `parent`, followed by the registry's prefix.
+    pub fn under(&self, parent: &str) -> Self {
+        Self { client: self.client.clone(), prefix: format!("{parent}{}", self.prefix) }
+    }
+
+    /// Lists the keys under a prefix, without their values.
+    ///
+    /// # Errors
+    /// See [`Store::get`].
+    pub async fn keys(&self, prefix: &str) -> Result<BTreeSet<String>, Error> {
+        let (key, range_end) = prefix_range(&self.outward(prefix));
+        let request = RangeRequest { key, range_end, keys_only: true, ..RangeRequest::default() };
+        Ok(self.client.range(request).await?.kvs.iter().map(|kv| inward(&self.prefix, &kv.key)).collect())
     }
 
     /// Reads one key.

@@ -3,7 +3,13 @@
 //! The far end is asked, never remembered: signals only say that looking again
 //! is worth while ([`Systemd::changed`]), and every answer comes from a call.
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use futures_util::StreamExt;
 use serde::{Serialize, de::DeserializeOwned};
@@ -14,6 +20,7 @@ use crate::private;
 
 const SERVICE: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
+const UNIT_PATH: &str = "/org/freedesktop/systemd1/unit/";
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 
 /// No call of the manager takes this long on a machine that still works; a
@@ -123,6 +130,8 @@ struct Live {
     bus: Bus,
     connection: Connection,
     listener: JoinHandle<()>,
+    /// The object paths of the units that have sent a signal.
+    signaled: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Drop for Live {
@@ -224,13 +233,50 @@ impl Systemd {
         self.call("ResetFailedUnit", name, &(name,)).await
     }
 
+    /// The object paths of the units that have announced a change since the last call.
+    pub fn take_signaled(&self) -> BTreeSet<String> {
+        let take =
+            |live: &Live| std::mem::take(&mut *live.signaled.lock().unwrap_or_else(PoisonError::into_inner));
+        self.live.as_ref().map(take).unwrap_or_default()
+    }
+
+    /// A property of a service; `None` if systemd does not have it.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    pub async fn service_property<T: TryFrom<zvariant::OwnedValue>>(
+        &mut self,
+        name: &str,
+        property: &str,
+    ) -> Result<Option<T>, Error> {
+        let (path, body) = (unit_path(name), ("org.freedesktop.systemd1.Service", property));
+        match self.call_object((&path, "org.freedesktop.DBus.Properties"), "Get", name, &body).await {
+            Err(Error::Refused { .. }) => Ok(None),
+            result => Ok(T::try_from(result?).ok()),
+        }
+    }
+
     async fn call<A, B>(&mut self, method: &'static str, subject: &str, body: &B) -> Result<A, Error>
     where
         A: DeserializeOwned + zvariant::Type,
         B: Serialize + zvariant::DynamicType + Sync,
     {
+        self.call_object((MANAGER_PATH, MANAGER), method, subject, body).await
+    }
+
+    async fn call_object<A, B>(
+        &mut self,
+        (path, interface): (&str, &str),
+        method: &'static str,
+        subject: &str,
+        body: &B,
+    ) -> Result<A, Error>
+    where
+        A: DeserializeOwned + zvariant::Type,
+        B: Serialize + zvariant::DynamicType + Sync,
+    {
         let (bus, connection) = self.connected().await?;
-        let sent = connection.call_method(destination(&bus), MANAGER_PATH, Some(MANAGER), method, body).await;
+        let sent = connection.call_method(destination(&bus), path, Some(interface), method, body).await;
         let lost = |source: zbus::Error| Error::Unavailable { bus: bus.clone(), source: Box::new(source) };
         match sent {
             Ok(reply) => reply.body().deserialize().map_err(lost),
@@ -265,6 +311,15 @@ impl Systemd {
 /// What `LinkUnitFiles` and its kin report: kind, link, target of each change.
 type Changes = Vec<(String, String, String)>;
 
+/// The object path of a unit. Source: sd_bus_path_encode(3).
+pub fn unit_path(name: &str) -> String {
+    let escaped = name.bytes().enumerate().map(|(index, byte)| {
+        let is_plain = byte.is_ascii_alphabetic() || (index > 0 && byte.is_ascii_digit());
+        if is_plain { char::from(byte).to_string() } else { format!("_{byte:02x}") }
+    });
+    format!("{UNIT_PATH}{}", escaped.collect::<String>())
+}
+
 fn timed_out() -> zbus::Error {
     std::io::Error::from(std::io::ErrorKind::TimedOut).into()
 }
@@ -291,6 +346,8 @@ async fn connect(bus: Bus, changed: Arc<Notify>) -> zbus::Result<Live> {
     let connection = builder.method_timeout(CALL_TIMEOUT).build().await?;
     let rule = MatchRule::builder().msg_type(Type::Signal).path_namespace(MANAGER_PATH)?.build();
     let mut signals = MessageStream::for_match_rule(rule, &connection, None).await?;
+    let signaled = Arc::new(Mutex::new(BTreeSet::new()));
+    let paths = Arc::clone(&signaled);
     let listener = tokio::spawn(async move {
         while let Some(Ok(signal)) = signals.next().await {
             // Asking for an idle unit makes systemd load it and drop it again:
@@ -298,6 +355,8 @@ async fn connect(bus: Bus, changed: Arc<Notify>) -> zbus::Result<Live> {
             let header = signal.header();
             let member = header.member().map(|member| member.as_str());
             if !matches!(member, Some("UnitNew" | "UnitRemoved")) {
+                let unit = header.path().map(ToString::to_string).filter(|path| path.starts_with(UNIT_PATH));
+                paths.lock().unwrap_or_else(PoisonError::into_inner).extend(unit);
                 changed.notify_one();
             }
         }
@@ -305,7 +364,7 @@ async fn connect(bus: Bus, changed: Arc<Notify>) -> zbus::Result<Live> {
         changed.notify_one();
     });
     // From here on the listener ends with the connection, whoever gives up.
-    let live = Live { bus, connection, listener };
+    let live = Live { bus, connection, listener, signaled };
     // Without it the manager sends no signals. Signals are hints, so nothing
     // depends on the answer.
     let to = destination(&live.bus);

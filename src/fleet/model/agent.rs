@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::registry::Millis;
-use crate::registry::{DesiredState, Launch, ScheduleRecord, StateRecord};
+use crate::registry::{DesiredState, Detail, Launch, ScheduleRecord, StateRecord};
 use crate::unit_file::UnitHash;
 use crate::unit_name::UnitName;
 
@@ -341,7 +341,14 @@ fn retarget(name: &UnitName, have: &Have, want: &ScheduleRecord, steps: &mut Vec
 pub fn refused(want: &ScheduleRecord, since: Millis, problem: String) -> StateRecord {
     let [load, active, sub] = ["error", "inactive", "dead"].map(str::to_owned);
     let ScheduleRecord { hash, desired: reached, .. } = *want;
-    StateRecord { load, active, sub, hash, reached, launch: Launch(0), since, problem: Some(problem) }
+    let detail = Detail { idle: Some(want.launch), ..Detail::default() };
+    StateRecord { load, active, sub, hash, reached, launch: Launch(0), since, problem: Some(problem), detail }
+}
+
+/// The state of a unit that is not started because its machine does not hold its lock.
+pub fn waiting_for_lock(want: &ScheduleRecord, lock: &str) -> StateRecord {
+    let state = refused(want, Millis(0), format!("its machine has not acquired the lock {lock} yet"));
+    StateRecord { load: "stub".to_owned(), reached: DesiredState::Inactive, ..state }
 }
 
 fn launched(want: &ScheduleRecord) -> Launched {
@@ -369,6 +376,7 @@ pub fn report(
         && want.is_some_and(|want| want.hash == hash && want.desired == DesiredState::Launched);
     let is_launched = was_refused || have.launched.is_some_and(|launched| launched.hash == hash);
     let problem = refusal.or_else(|| is_unusable.then(|| format!("systemd reports the load state {load}")));
+    let is_idle = matches!(have.active, ActiveState::Inactive | ActiveState::Failed);
     // What runs without a launch record is about to be adopted or is not ours.
     Some(StateRecord {
         load: load.to_owned(),
@@ -379,5 +387,6 @@ pub fn report(
         launch: have.launched.map_or(Launch(0), |launched| launched.launch),
         since,
         problem,
+        detail: Detail { idle: want.filter(|_| is_idle).map(|want| want.launch), ..Detail::default() },
     })
 }

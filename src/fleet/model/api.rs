@@ -64,6 +64,9 @@ pub struct UnitState {
     /// systemd's SubState.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub systemd_sub_state: String,
+    /// The number of automatic restarts. Not in fleet's API, whose clients ignore it.
+    #[serde(skip_serializing_if = "crate::service::is_default")]
+    pub restarts: u32,
 }
 
 /// A machine that is alive.
@@ -329,6 +332,7 @@ pub fn unit_states(cluster: &Cluster) -> Vec<UnitState> {
         systemd_load_state: state.load.clone(),
         systemd_active_state: state.active.clone(),
         systemd_sub_state: state.sub.clone(),
+        restarts: state.detail.restarts,
     })
     .collect()
 }

@@ -16,6 +16,7 @@ use crate::registry::{
     ScheduleRecord, StateRecord, UnitRecord,
 };
 use crate::requirements::Requirements;
+use crate::service::{catalog::Catalog, volumes::pin_id};
 use crate::txn::KnownUnit;
 use crate::unit_file::{UnitFile, UnitHash};
 use crate::unit_name::UnitName;
@@ -31,6 +32,7 @@ pub struct Cluster {
     schedule: BTreeMap<MachineId, BTreeMap<UnitName, Placement>>,
     states: BTreeMap<UnitName, BTreeMap<MachineId, StateRecord>>,
     leader: Option<Leader>,
+    catalog: Catalog,
     garbage: BTreeMap<String, String>,
     /// Which units refer to a body, so that its arrival finds them.
     users: BTreeMap<UnitHash, BTreeSet<UnitName>>,
@@ -158,6 +160,7 @@ impl Cluster {
                 }
                 problem
             }
+            Key::Catalog(key) => self.catalog.set(key, Some(entry)),
             Key::Leader => {
                 let (record, problem) = read(entry);
                 let create_revision = entry.create_revision;
@@ -183,6 +186,7 @@ impl Cluster {
             Key::Cordon(machine) => drop(self.cordons.remove(&machine)),
             Key::State(name, machine) => remove_inner(&mut self.states, &name, &machine),
             Key::Leader => self.leader = None,
+            Key::Catalog(key) => drop(self.catalog.set(key, None)),
         }
     }
 
@@ -330,6 +334,17 @@ impl Cluster {
     /// The engine in office.
     pub fn leader(&self) -> Option<&Leader> {
         self.leader.as_ref()
+    }
+
+    /// Services, volumes, secrets and timers.
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// The machine that has the data of a unit with `Pin=true`.
+    pub fn pin(&self, name: &UnitName) -> Option<MachineId> {
+        self.units.get(name)?.requirements.as_ref().ok().filter(|asks| asks.pin)?;
+        Some(self.catalog.volumes.get(&pin_id(name))?.machine)
     }
 
     /// Keys that could not be read, and why.

@@ -6,6 +6,8 @@ use proa_base::ids::MachineId;
 
 use crate::engine::{Decision, Why};
 use crate::registry::{Key, Revision};
+use crate::service::records::{CatalogKey, VolumeRecord};
+use crate::service::volumes::pin_id;
 use crate::txn::{Guard, MAX_TXN_OPS, Op, Txn, delete, json, put};
 use crate::unit_name::UnitName;
 
@@ -63,6 +65,18 @@ fn lost_machine(decision: &Decision, why: &Why) -> Option<MachineId> {
 fn ops_of(decision: &Decision) -> Vec<Op> {
     let key = |machine: &MachineId, unit: &UnitName| Key::Schedule(*machine, unit.clone());
     match decision {
+        Decision::Pin { unit, machine } => {
+            let (machine, source) = (*machine, unit.to_string());
+            let pin = VolumeRecord {
+                machine,
+                stack: None,
+                source,
+                owned: false,
+                per_machine: false,
+                deleting: false,
+            };
+            vec![put(&CatalogKey::Volume(pin_id(unit)).into(), json(&pin), None)]
+        }
         Decision::Unplace { unit, machine } => vec![delete(&key(machine, unit))],
         Decision::Move { unit, from, to, record } => {
             vec![delete(&key(from, unit)), put(&key(to, unit), json(record), None)]

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::engine::explain;
 use crate::handover;
 use crate::registry::CordonRecord;
+use crate::service::volumes::stays_in_drain;
 
 /// The longest reason that is taken: a line for people, not a document.
 pub const MAX_REASON_BYTES: usize = 512;
@@ -21,7 +22,7 @@ pub struct Cordon {
     /// What was asked for.
     #[serde(flatten)]
     pub record: CordonRecord,
-    /// The units that are still there, global ones left out: they stay.
+    /// The units that are still there, except global and pinned ones: they stay.
     pub remaining: Vec<Remaining>,
 }
 
@@ -47,12 +48,14 @@ pub fn cordon(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     };
     let pairs = handover::pairs(cluster);
     let reason = |name| {
-        let stuck = stuck.get(name).map(ToString::to_string);
+        let catalog = cluster.catalog();
+        let waiting = || Some(catalog.services.get(catalog.replica(name)?.0)?.waiting.as_ref()?.to_string());
+        let stuck = stuck.get(name).map(ToString::to_string).or_else(waiting);
         let fails = || handover::fails_on(cluster, name, *pairs.get(name)?);
         stuck.or_else(|| Some(format!("it fails on its destination machine {}", fails()?)))
     };
     let remaining = units
-        .filter(|(name, _)| !is_global(*name))
+        .filter(|(name, _)| !is_global(*name) && !stays_in_drain(cluster, name))
         .map(|(name, _)| Remaining { name: name.to_string(), reason: reason(name).unwrap_or_default() });
     Some(Cordon { machine_id: machine.to_string(), record, remaining: remaining.collect() })
 }

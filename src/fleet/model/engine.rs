@@ -45,6 +45,8 @@ pub enum View {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Decision {
+    /// The unit's data is on this machine from now on. Recorded before the unit can start.
+    Pin { unit: UnitName, machine: MachineId },
     /// The machine no longer runs the unit.
     Unplace { unit: UnitName, machine: MachineId },
     /// The unit leaves one machine for another, in one transaction.
@@ -83,6 +85,8 @@ pub enum Why {
     FewestUnits(usize),
     /// The unit is global and the machine matches.
     Global,
+    /// The service planner or `Pin=` ties the unit to the machine.
+    Assigned,
     /// The unit's record changed.
     Changed,
     /// Nothing refers to it.
@@ -133,6 +137,10 @@ pub fn explain(cluster: &Cluster) -> BTreeMap<UnitName, Obstacle> {
     let memory = Memory::default();
     let mut engine = Engine::new(cluster, &memory);
     engine.settle_all();
+    for name in cluster.units().keys() {
+        let absent = cluster.pin(name).filter(|pin| !cluster.machines().contains_key(pin));
+        engine.stuck.extend(absent.map(|pin| (name.clone(), Obstacle::Pinned(pin))));
+    }
     engine.stuck
 }
 
@@ -300,6 +308,14 @@ impl<'a> Engine<'a> {
     /// Finds a place for a unit that needs one; whether it moved.
     fn settle(&mut self, name: &'a UnitName) -> bool {
         let current = self.home(name);
+        // A replica never moves: the service planner replaces it.
+        if let Some((_, replica)) = self.cluster.catalog().replica(name) {
+            let is_misplaced = current != Some(replica.machine);
+            if is_misplaced {
+                self.relocate(name, current, replica.machine, Why::Assigned);
+            }
+            return is_misplaced;
+        }
         let why = match current {
             None => None,
             Some(machine) => match self.trouble(name, machine) {
@@ -427,6 +443,11 @@ impl<'a> Engine<'a> {
         for (name, record) in readable.collect::<Vec<_>>() {
             let before = self.before.get(name).cloned().unwrap_or_default();
             let after = self.world.machines_of(name);
+            self.decisions.extend(
+                self.world
+                    .new_pin(name)
+                    .map(|machine| (Decision::Pin { unit: name.clone(), machine }, Why::Assigned)),
+            );
             let mut gone: Vec<MachineId> = before.difference(&after).copied().collect();
             for &machine in after.difference(&before) {
                 let unit = name.clone();

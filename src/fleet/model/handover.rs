@@ -8,8 +8,9 @@
 //! leaves an ordinary duplicate, of which the older one stays.
 //!
 //! A unit moves at once, the old machine first, when nobody misses it meanwhile
-//! (it is not launched, or does not run), and when it must never run twice: it
-//! says so by conflicting with its own name. (`Conflicts=` keeps units off one
+//! (it is not launched, or does not run), and when it must never run twice: it is a
+//! timer, has a lock or a pin, or conflicts with its own name.
+//! (`Conflicts=` keeps units off one
 //! *machine*, so a pattern that also matches the unit itself, as the usual
 //! `web@*.service` does, is about the other instances.)
 
@@ -20,7 +21,7 @@ use proa_base::ids::MachineId;
 use crate::cluster::Cluster;
 use crate::loss::Policy;
 use crate::registry::{DesiredState, Millis, Revision, StateRecord};
-use crate::unit_name::UnitName;
+use crate::unit_name::{UnitName, UnitType};
 
 /// One unit on its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,10 +78,12 @@ fn came_at(cluster: &Cluster, name: &UnitName, machine: MachineId) -> Option<Rev
 pub(crate) fn keeps_running(cluster: &Cluster, name: &UnitName, from: MachineId) -> bool {
     let Some(unit) = cluster.units().get(name) else { return false };
     let is_launched = unit.known.is_some_and(|known| known.record.desired == DesiredState::Launched);
-    let is_exclusive = unit
-        .requirements
-        .as_ref()
-        .is_ok_and(|asks| asks.conflicts.iter().any(|conflict| conflict.is_exactly(name.as_str())));
+    let is_exclusive = name.unit_type() == UnitType::Timer
+        || unit.requirements.as_ref().is_ok_and(|asks| {
+            asks.lock.is_some()
+                || asks.pin
+                || asks.conflicts.iter().any(|conflict| conflict.is_exactly(name.as_str()))
+        });
     let is_alive = cluster.machines().contains_key(&from);
     is_launched && is_alive && !is_exclusive && may_run(state(cluster, name, from))
 }

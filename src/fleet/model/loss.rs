@@ -90,7 +90,7 @@ impl Memory {
     }
 
     /// Since when a machine is missed, if it has been given up.
-    pub(crate) fn lost_since(&self, machine: MachineId) -> Option<Millis> {
+    pub fn lost_since(&self, machine: MachineId) -> Option<Millis> {
         let since = *self.suspected.get(&machine)?;
         self.given_up.get(&machine).is_some_and(|at| *at >= since).then_some(since)
     }

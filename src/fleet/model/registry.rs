@@ -11,6 +11,8 @@
 //! | `states/<unit>/<machine>`    | [`StateRecord`]           | the machine's  | agent      |
 //! | `engine/leader`              | [`LeaderRecord`]          | the engine's   | engine     |
 //!
+//! [`crate::service::records`] lists the other keys.
+//!
 //! An agent needs one watch, on `schedule/<its own id>/`: what it has to run is
 //! there with the hash of the body, global units included. Bodies are addressed
 //! by their content, so each is fetched once and can never be stale.
@@ -23,6 +25,7 @@ use std::str::FromStr;
 use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
+use crate::service::{is_default, records::CatalogKey, spec::Resources};
 use crate::unit_file::{BadUnitHash, UnitHash};
 use crate::unit_name::{BadUnitName, UnitName};
 
@@ -163,6 +166,19 @@ pub struct MachineRecord {
     /// Present while the machine cannot run units. Engines of earlier releases ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub degraded: Option<Degradation>,
+    /// Absent in earlier releases, which support neither services nor secrets nor locks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Host>,
+}
+
+/// The properties of a machine that the placement of replicas depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Host {
+    /// The host name.
+    pub name: String,
+    /// The total CPU and memory.
+    pub capacity: Resources,
 }
 
 /// Why a machine takes no units, in its own judgement: see [`crate::health`].
@@ -231,6 +247,27 @@ pub struct StateRecord {
     /// Why the agent cannot bring the unit to what is wanted, in words for whoever waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Absent in earlier releases.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub detail: Detail,
+}
+
+/// The part of a unit's state that systemd's three state words do not tell.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Detail {
+    /// The number of automatic restarts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: u32,
+    /// The status text of `fleet-container`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub status: String,
+    /// The latest request that the agent has seen, if the unit neither runs nor has a queued job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub idle: Option<Launch>,
+    /// The last run of a persistent timer, or else its first start.
+    #[serde(skip_serializing_if = "is_default")]
+    pub last_run: Option<Millis>,
 }
 
 /// The engine that decides: the record lives as long as the lease it is under.
@@ -242,6 +279,9 @@ pub struct LeaderRecord {
     /// Its version.
     #[serde(default)]
     pub version: String,
+    /// Whether it plans services and honors pins. If not, an engine that does replaces it.
+    #[serde(default)]
+    pub services: bool,
 }
 
 /// [`MachineId`] in JSON: its 32 digits.
@@ -277,6 +317,8 @@ pub enum Key {
     State(UnitName, MachineId),
     /// `engine/leader`.
     Leader,
+    /// A key of [`crate::service::records`].
+    Catalog(CatalogKey),
 }
 
 /// Why a text is no key of the registry.
@@ -307,6 +349,7 @@ impl fmt::Display for Key {
             Self::Cordon(machine) => write!(f, "{PREFIX}cordons/{machine}"),
             Self::State(name, machine) => write!(f, "{PREFIX}states/{name}/{machine}"),
             Self::Leader => write!(f, "{PREFIX}engine/leader"),
+            Self::Catalog(key) => write!(f, "{PREFIX}{key}"),
         }
     }
 }
@@ -326,7 +369,7 @@ impl FromStr for Key {
             ["cordons", machine] => Self::Cordon(machine.parse()?),
             ["states", name, machine] => Self::State(name.parse()?, machine.parse()?),
             ["engine", "leader"] => Self::Leader,
-            _ => return Err(BadKey::Shape),
+            parts => Self::Catalog(CatalogKey::parse(parts).ok_or(BadKey::Shape)?),
         })
     }
 }

@@ -7,6 +7,7 @@ use proa_base::ids::MachineId;
 
 use crate::glob::{BadGlob, Glob};
 use crate::quadlet::as_service;
+use crate::service::{container::CONFIDENTIAL_FILE, from_unit, name::BadName, name::Name, records::SecretId};
 use crate::unit_file::{UnitFile, UnitOption};
 use crate::unit_name::{BadUnitName, UnitName, with_default_type};
 
@@ -37,6 +38,12 @@ pub struct Requirements {
     pub replaces: Vec<Glob>,
     /// On every machine that matches, not on one.
     pub global: bool,
+    /// Stays on the first machine that it is scheduled on.
+    pub pin: bool,
+    /// The cluster-wide lock that its machine must hold to run it.
+    pub lock: Option<String>,
+    /// The secrets that it receives, each with a fixed value or else the current one.
+    pub secrets: BTreeMap<String, Option<SecretId>>,
 }
 
 /// Why the `[X-Fleet]` section of a unit is refused.
@@ -54,6 +61,12 @@ pub enum RequirementError {
     /// `Conflicts=` and `Replaces=` want globs.
     #[error("{0}: {1}")]
     Glob(&'static str, #[source] BadGlob),
+    /// `Secret=` has an invalid name.
+    #[error("Secret: {0}")]
+    Secret(#[from] BadName),
+    /// A misspelled value must not silently disable a protection.
+    #[error("{0}={1}: expected true or false")]
+    Boolean(&'static str, String),
     /// Two options that exclude each other. The text is that of fleet's API.
     #[error("{0} cannot be used with {1}")]
     Together(&'static str, &'static str),
@@ -105,9 +118,13 @@ enum Key {
     Conflicts,
     Replaces,
     Global,
+    Pin,
+    AtMostOnce,
+    Lock,
+    Secret,
 }
 
-const SPELLINGS: [(&str, Key); 11] = [
+const SPELLINGS: [(&str, Key); 15] = [
     ("MachineID", Key::MachineId),
     ("X-ConditionMachineID", Key::MachineId),
     ("X-ConditionMachineBootID", Key::MachineId),
@@ -119,6 +136,10 @@ const SPELLINGS: [(&str, Key); 11] = [
     ("X-Conflicts", Key::Conflicts),
     ("Replaces", Key::Replaces),
     ("Global", Key::Global),
+    ("Pin", Key::Pin),
+    ("AtMostOnce", Key::AtMostOnce),
+    ("Lock", Key::Lock),
+    ("Secret", Key::Secret),
 ];
 
 impl Requirements {
@@ -139,6 +160,11 @@ impl Requirements {
             conflicts: globs("Conflicts", values(Key::Conflicts))?,
             replaces: globs("Replaces", values(Key::Replaces))?,
             global: values(Key::Global).last().is_some_and(|value| is_truthy(value)),
+            pin: boolean("Pin", values(Key::Pin))?,
+            lock: values(Key::Lock)
+                .pop()
+                .or(boolean("AtMostOnce", values(Key::AtMostOnce))?.then(|| name.to_string())),
+            secrets: words(&values(Key::Secret)).map(secret).collect::<Result<_, _>>()?,
         };
         requirements.check_combination()?;
         Ok(requirements)
@@ -149,6 +175,7 @@ impl Requirements {
         let has_peers = !self.machine_of.is_empty();
         let has_conflicts = !self.conflicts.is_empty();
         let has_replaces = !self.replaces.is_empty();
+        let has_lock = self.lock.is_some();
         #[rustfmt::skip]
         let refused = [
             (has_id && has_peers,           ("MachineID", "Peers")),
@@ -157,6 +184,8 @@ impl Requirements {
             (self.global && has_peers,      ("Global", "Peers")),
             (self.global && has_replaces,   ("Global", "Replaces")),
             (has_conflicts && has_replaces, ("Conflicts", "Replaces")),
+            (self.global && self.pin,       ("Global", "Pin")),
+            (self.global && has_lock,       ("Global", "AtMostOnce or Lock")),
         ];
         if let Some((_, (one, other))) = refused.into_iter().find(|(holds, _)| *holds) {
             return Err(RequirementError::Together(one, other));
@@ -208,8 +237,36 @@ fn in_section(file: &UnitFile) -> impl Iterator<Item = &UnitOption> {
 
 /// The options for the cluster that mean nothing.
 pub fn unknown_keys(file: &UnitFile) -> impl Iterator<Item = &str> {
-    let is_known = |name: &str| SPELLINGS.iter().any(|(spelling, _)| *spelling == name);
+    let is_known = |name: &str| {
+        SPELLINGS.iter().any(|(spelling, _)| *spelling == name) || from_unit::OPTIONS.contains(&name)
+    };
     in_section(file).map(|option| option.name.as_str()).filter(move |name| !is_known(name))
+}
+
+/// The last value of an option in the section, without a trailing comment.
+pub(crate) fn last_value(file: &UnitFile, name: &str) -> Option<String> {
+    in_section(file)
+        .filter(|option| option.name == name)
+        .flat_map(|option| split_values(&option.value))
+        .last()
+}
+
+fn boolean(option: &'static str, mut values: Vec<String>) -> Result<bool, RequirementError> {
+    let Some(value) = values.pop() else { return Ok(false) };
+    match value.to_ascii_lowercase().as_str() {
+        "false" | "no" | "0" | "off" | "f" | "n" => Ok(false),
+        word if is_truthy(word) => Ok(true),
+        _ => Err(RequirementError::Boolean(option, value)),
+    }
+}
+
+/// `NAME`, or `NAME:ID` in the unit of a replica.
+fn secret(word: &str) -> Result<(String, Option<SecretId>), BadName> {
+    Ok(match word.split_once(':') {
+        Some((CONFIDENTIAL_FILE, id)) => (CONFIDENTIAL_FILE.to_owned(), Some(id.parse()?)),
+        Some((name, id)) => (name.parse::<Name>()?.into(), Some(id.parse()?)),
+        None => (word.parse::<Name>()?.into(), None),
+    })
 }
 
 fn values_of(name: &UnitName, file: &UnitFile, key: Key) -> Vec<String> {

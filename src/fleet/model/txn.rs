@@ -161,7 +161,8 @@ pub fn announce_machine(
     Txn { guards: vec![unchanged(&key, read_at)], ops: vec![put(&key, json(record), Some(lease))] }
 }
 
-fn unchanged(key: &Key, read_at: Option<Revision>) -> Guard {
+/// Holds if the key was last written at `read_at`, or does not exist if that is `None`.
+pub fn unchanged(key: &Key, read_at: Option<Revision>) -> Guard {
     match read_at {
         Some(revision) => Guard::ModRevision(key.to_string(), revision),
         None => Guard::Missing(key.to_string()),
@@ -211,4 +212,12 @@ pub fn report_states<'a>(
 pub fn campaign(record: &LeaderRecord, lease: LeaseId) -> Txn {
     let key = Key::Leader;
     Txn { guards: vec![Guard::Missing(key.to_string())], ops: vec![put(&key, json(record), Some(lease))] }
+}
+
+/// Ends the term that began at this revision. That engine's writes fail from then on.
+pub fn depose(term: Revision) -> Txn {
+    Txn {
+        guards: vec![Guard::CreateRevision(Key::Leader.to_string(), term)],
+        ops: vec![delete(&Key::Leader)],
+    }
 }

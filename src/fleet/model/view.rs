@@ -74,6 +74,7 @@ pub enum StateColumn {
     Hash,
     Load,
     Machine,
+    Restarts,
     Sub,
     Unit,
 }
@@ -84,6 +85,7 @@ impl Column for StateColumn {
         ("hash", Self::Hash),
         ("load", Self::Load),
         ("machine", Self::Machine),
+        ("restarts", Self::Restarts),
         ("sub", Self::Sub),
         ("unit", Self::Unit),
     ];
@@ -178,6 +180,7 @@ pub fn list_units(
         StateColumn::Unit => state.name.clone(),
         StateColumn::Load => dash(&state.systemd_load_state),
         StateColumn::Active => dash(&state.systemd_active_state),
+        StateColumn::Restarts => state.restarts.to_string(),
         StateColumn::Sub => dash(&state.systemd_sub_state),
         StateColumn::Machine => machine_legend(&state.machine_id, machines, style),
         StateColumn::Hash if style.is_full => dash(&state.hash),

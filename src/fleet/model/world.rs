@@ -25,6 +25,12 @@ pub enum Obstacle {
     /// Nobody is there.
     #[error("the cluster has no machines")]
     NoMachine,
+    /// `Pin=`.
+    #[error("it is pinned to its data on machine {}; to start it elsewhere, run fleetctl unpin", .0.short())]
+    Pinned(MachineId),
+    /// `Secret=`, `AtMostOnce=` or `Lock=`.
+    #[error("no eligible machine runs a release that supports secrets and locks")]
+    Unsupported,
     /// `MachineID=`.
     #[error("machine {0} is not in the cluster")]
     NotTheMachine(IdStart),
@@ -153,6 +159,14 @@ impl<'a> World<'a> {
         self.at.get(name).cloned().unwrap_or_default()
     }
 
+    /// The machine to pin a unit to, if it asks for that and has no pin. One that the unit is about to leave
+    /// does not count, or `fleetctl unpin` would be undone at once.
+    pub(crate) fn new_pin(&self, name: &UnitName) -> Option<MachineId> {
+        self.requirements(name).filter(|asks| asks.pin && self.cluster.pin(name).is_none())?;
+        let mut machines = self.machines_of(name).into_iter();
+        machines.find(|machine| self.usable.contains_key(machine) && !self.cluster.is_draining(*machine))
+    }
+
     /// How many units a machine has.
     pub(crate) fn units_on(&self, machine: MachineId) -> usize {
         self.load(machine)
@@ -164,6 +178,14 @@ impl<'a> World<'a> {
         let Some(metadata) = self.usable.get(&machine) else {
             return Some(Obstacle::NoMachine);
         };
+        if let Some(pin) = self.cluster.pin(name).filter(|pin| *pin != machine) {
+            return Some(Obstacle::Pinned(pin));
+        }
+        let is_older_release =
+            || self.cluster.machines()[&machine].as_ref().is_some_and(|it| it.host.is_none());
+        if (asks.lock.is_some() || !asks.secrets.is_empty()) && is_older_release() {
+            return Some(Obstacle::Unsupported);
+        }
         if let Some(only) = asks.machine_id.as_ref().filter(|only| !only.fits(machine)) {
             return Some(Obstacle::NotTheMachine(only.clone()));
         }

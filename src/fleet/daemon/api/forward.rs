@@ -37,11 +37,13 @@ impl Api {
         is_forwarded: bool,
     ) -> Result<(MachineId, Endpoint), ApiError> {
         let cluster = self.cluster().await?;
-        if !cluster.units().contains_key(name) {
+        let failed_on = super::services::failed_on(&cluster, name);
+        if !cluster.units().contains_key(name) && failed_on.is_none() {
             return Err(ApiError::no_such_unit());
         }
         let here = self.config.machine_id;
-        let machine = if is_forwarded { here } else { holder(&cluster, name)? };
+        let machine =
+            if is_forwarded { here } else { failed_on.map_or_else(|| holder(&cluster, name), Ok)? };
         if machine == here {
             let state = cluster.states().get(name).and_then(|on| on.get(&here));
             let problem = state.and_then(|state| state.problem.as_ref());

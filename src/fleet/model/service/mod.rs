@@ -1,10 +1,28 @@
 //! Services: a template, a replica count and a history of versions, which a planner turns into units.
 
+pub mod catalog;
+pub mod commands;
 pub mod container;
 pub mod container_unit;
+mod difference;
+pub mod from_unit;
+pub mod login;
+mod memory;
 pub mod name;
 pub mod network;
+pub mod observation;
+mod placement;
+pub mod plan;
+mod ports;
+pub mod records;
+mod rollout;
 pub mod spec;
+pub mod status;
+pub mod submit;
+mod template;
+pub mod unit_usage;
+mod upkeep;
+pub mod volumes;
 
 /// Whether a field can be left out of a record.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

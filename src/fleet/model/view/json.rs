@@ -32,6 +32,7 @@ pub fn units(states: &[UnitState], fields: Option<&str>) -> Result<Value, BadFie
         StateColumn::Unit => text(&state.name),
         StateColumn::Load => text(&state.systemd_load_state),
         StateColumn::Active => text(&state.systemd_active_state),
+        StateColumn::Restarts => json!(state.restarts),
         StateColumn::Sub => text(&state.systemd_sub_state),
         StateColumn::Machine => text(&state.machine_id),
         StateColumn::Hash => text(&state.hash),

@@ -9,5 +9,6 @@ mod engine;
 mod files;
 mod health;
 mod orders;
+mod services;
 mod store;
 mod tables;

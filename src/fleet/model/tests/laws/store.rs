@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use proa_base::ids::MachineId;
 use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::registry::{
-    CordonRecord, DesiredState, Entry, Event, Key, LeaderRecord, LeaseId, MachineRecord, Millis, Revision,
-    StateRecord,
+    CordonRecord, DesiredState, Detail, Entry, Event, Host, Key, LeaderRecord, LeaseId, MachineRecord,
+    Millis, Revision, StateRecord,
 };
+use proa_fleet_model::service::spec::Resources;
 use proa_fleet_model::txn::{self, Guard, MAX_TXN_OPS, Op, Txn};
 use proa_fleet_model::unit_file::UnitFile;
 use proa_fleet_model::unit_name::UnitName;
@@ -24,6 +25,7 @@ impl Store {
     /// Carries a transaction out; whether its guards held.
     pub fn commit(&mut self, txn: &Txn) -> bool {
         assert!(txn.ops.len() <= MAX_TXN_OPS, "{} operations", txn.ops.len());
+        assert!(txn.guards.len() <= MAX_TXN_OPS, "{} guards", txn.guards.len());
         let holds = |guard: &Guard| match guard {
             Guard::Missing(key) => !self.entries.contains_key(key),
             Guard::CreateRevision(key, revision) => {
@@ -83,6 +85,10 @@ impl Store {
             version: "1".to_owned(),
             boot: String::new(),
             degraded: None,
+            host: Some(Host {
+                name: format!("host{number}"),
+                capacity: Resources { cpu_millis: 2000, memory_bytes: 1 << 30 },
+            }),
         };
         let read_at = self.entries.get(&machine_key(number)).map(|entry| entry.mod_revision);
         assert!(self.commit(&txn::announce_machine(machine(number), read_at, &record, LeaseId(1))));
@@ -119,6 +125,7 @@ impl Store {
             launch: known.record.launch,
             since: Millis(0),
             problem: None,
+            detail: Detail::default(),
         };
         let key = Key::State(name(unit), machine(number)).to_string();
         self.revision += 1;
@@ -126,7 +133,7 @@ impl Store {
     }
 
     pub fn elect(&mut self) -> Revision {
-        let record = LeaderRecord { machine: machine(1), version: "1".to_owned() };
+        let record = LeaderRecord { machine: machine(1), version: "1".to_owned(), services: true };
         assert!(self.commit(&txn::campaign(&record, LeaseId(1))));
         self.cluster.leader().unwrap().create_revision
     }

@@ -46,6 +46,7 @@ fn machines_are_listed_as_fleet_lists_them() {
 #[test]
 fn units_are_listed_as_fleet_lists_them() {
     let state = |unit: &str, active: &str| UnitState {
+        restarts: 0,
         name: unit.to_owned(),
         hash: "1c6fb6f3684bafb0c173d8b8b957ceff031180c1".to_owned(),
         machine_id: "0123456789abcdef0123456789abcdef".to_owned(),
@@ -237,6 +238,7 @@ fn the_api_tells_what_the_registry_holds() {
     let key = format!("/proa/fleet/schedule/{}/a.service", machine(1));
     store.put(&key, format!(r#"{{"hash":"{hash}","desired":"launched","launch":1}}"#).as_bytes());
     let state = StateRecord {
+        detail: Default::default(),
         load: "loaded".to_owned(),
         active: "active".to_owned(),
         sub: "running".to_owned(),

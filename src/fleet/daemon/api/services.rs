@@ -1,0 +1,242 @@
+//! The API of services, volumes and secrets.
+
+use std::{collections::BTreeMap, time::UNIX_EPOCH};
+
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use proa_base::ids::MachineId;
+use proa_fleet_model::{
+    api::ApiError,
+    cluster::Cluster,
+    registry::{PREFIX, Revision},
+    service::{
+        commands::{self, Outcome},
+        container::{Confidential, SecretBytes},
+        name::Name,
+        records::{CatalogKey, SecretId, SecretRecord},
+        status,
+        submit::{self, MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Sealed, Submission},
+    },
+    unit_name::UnitName,
+};
+use serde::de::DeserializeOwned;
+
+use super::{Api, MAX_ATTEMPTS, contended, is_json, no_store};
+use crate::{
+    http::{Body, json, read_body_up_to},
+    people::User,
+    route::ServiceRoute,
+    secrets::{self, Vault},
+    store::Place,
+};
+
+const UNENCRYPTED: &str = "authentication is not enabled on all machines, so environment values, files and secrets \
+     are stored unencrypted; set a cluster key with proa-key set";
+
+impl Api {
+    pub(super) async fn services(
+        &self,
+        user: &User,
+        route: ServiceRoute,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, ApiError> {
+        let report = match &route {
+            ServiceRoute::List(name) => return self.list_services(name.as_ref()).await,
+            ServiceRoute::Volumes => {
+                return Ok(json(StatusCode::OK, &status::volumes(&self.cluster().await?)));
+            }
+            ServiceRoute::Secrets => {
+                return Ok(json(StatusCode::OK, &status::secrets(&self.cluster().await?)));
+            }
+            ServiceRoute::Up(name) => {
+                let submission: Submission = read(request, MAX_SUBMISSION_BYTES).await?;
+                let operation = if submission.options.dry_run { "dry run of stack" } else { "deploy stack" };
+                user.change(operation, name.as_str(), self.up(name, &submission)).await
+            }
+            ServiceRoute::Down(name, volumes) => {
+                let work = self.apply(|it, _| commands::down(it.catalog(), name, *volumes));
+                let deletes = *volumes == commands::Volumes::Delete;
+                user.change(
+                    if deletes { "remove stack and volumes" } else { "remove stack" },
+                    name.as_str(),
+                    work,
+                )
+                .await
+            }
+            ServiceRoute::Scale(name, count) => {
+                let work = self.apply(|it, _| commands::scale(it.catalog(), name, *count));
+                user.change("scale service", &format!("{name} {count}"), work).await
+            }
+            ServiceRoute::Rollback(name, to) => {
+                let work = self.apply(|it, _| commands::rollback(it.catalog(), name, *to));
+                user.change("roll back service", name.as_str(), work).await
+            }
+            ServiceRoute::Unpin(name, to) => {
+                user.change("unpin", name, self.apply(|it, _| commands::unpin(it, name, *to))).await
+            }
+            ServiceRoute::SetSecret(name) => {
+                user.change("set secret", name.as_str(), self.set_secret(name, request)).await
+            }
+            ServiceRoute::RemoveSecret(name) => {
+                user.change(
+                    "remove secret",
+                    name.as_str(),
+                    self.apply(|it, _| commands::remove_secret(it, name)),
+                )
+                .await
+            }
+        };
+        Ok(json(StatusCode::OK, &report?))
+    }
+
+    fn vault(&self) -> Vault {
+        Vault::new(self.store.clone(), self.config.clone())
+    }
+
+    /// The records of the services whose names start with `name`, which includes those of that stack.
+    async fn records_of(&self, name: &str) -> Result<Cluster, ApiError> {
+        let own = ["services", "versions", "replicas", "units", "states"]
+            .map(|kind| format!("{PREFIX}{kind}/{name}"));
+        let shared = ["secrets", "machines"].map(|kind| format!("{PREFIX}{kind}/"));
+        let places: Vec<Place> = own.into_iter().chain(shared).map(Place::Under).collect();
+        Ok(Cluster::from_entries(self.store.read_together(&places).await.map_err(no_store)?.entries))
+    }
+
+    async fn list_services(&self, name: Option<&Name>) -> Result<Response<Body>, ApiError> {
+        let mut services = status::services(&self.records_of(name.map_or("", Name::as_str)).await?);
+        services.retain(|service| name.is_none_or(|name| [&service.name, &service.stack].contains(&name)));
+        Ok(json(StatusCode::OK, &services))
+    }
+
+    /// Decides on the current registry and commits, again if a guard fails.
+    async fn apply(&self, decide: impl Fn(&Cluster, Revision) -> Outcome) -> Result<Report, ApiError> {
+        let mut first_report = None;
+        'attempts: for _ in 0..MAX_ATTEMPTS {
+            let snapshot = self.store.read(PREFIX).await.map_err(no_store)?;
+            let (txns, report) = decide(&Cluster::from_entries(snapshot.entries), snapshot.revision)?;
+            for txn in &txns {
+                if self.store.commit(txn).await.map_err(no_store)?.is_none() {
+                    continue 'attempts;
+                }
+                // A later attempt would call the part that is already committed unchanged.
+                first_report.get_or_insert_with(|| report.clone());
+            }
+            return Ok(first_report.unwrap_or(report));
+        }
+        Err(contended("the stack"))
+    }
+
+    async fn up(&self, name: &Name, submission: &Submission) -> Result<Report, ApiError> {
+        let Submission { stack, options } = submission;
+        if *name != stack.name {
+            return Err(ApiError::new(
+                400,
+                format!("the URL names the stack {name}, but the body {}", stack.name),
+            ));
+        }
+        submit::validate(stack)?;
+        let before = self.records_of(name.as_str()).await?;
+        let mut sealed = BTreeMap::new();
+        for (service, definition) in &stack.services {
+            let old = before.catalog().target(service).and_then(|version| version.confidential.as_ref());
+            sealed.insert(service.clone(), self.seal(old, &definition.confidential, submission).await?);
+        }
+        let decide = |cluster: &Cluster, read_at| {
+            submit::check_plain_units(cluster, stack)?;
+            let (txns, report) = submit::submit(cluster.catalog(), read_at, submission, &sealed)?;
+            Ok((if options.dry_run { Vec::new() } else { txns }, report))
+        };
+        let mut report = self.apply(decide).await?;
+        if sealed.values().any(|it| it.id.is_some()) && !self.vault().encrypts().map_err(unavailable)? {
+            report.warnings.push(UNENCRYPTED.to_owned());
+        }
+        Ok(report)
+    }
+
+    /// Compares by decrypting: a hash in the registry would let viewers guess passwords.
+    async fn seal(
+        &self,
+        old: Option<&SecretId>,
+        new: &Confidential,
+        submission: &Submission,
+    ) -> Result<Sealed, ApiError> {
+        let before = self.readable(old).await?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let before: Confidential = before.unwrap_or_default();
+        let (id, envelope) = if *new == Confidential::default() {
+            (None, None)
+        } else if *new == before {
+            (old.cloned(), None)
+        } else if submission.options.dry_run {
+            ("new".parse().ok(), None)
+        } else {
+            let bytes = serde_json::to_vec(new).expect("it has only string keys");
+            Some(self.vault().seal(&bytes).await.map_err(unavailable)?).unzip()
+        };
+        Ok(Sealed { id, envelope, before })
+    }
+
+    /// A value, unless it is lost. Submitting it again is the remedy for that.
+    async fn readable(&self, id: Option<&SecretId>) -> Result<Option<Vec<u8>>, ApiError> {
+        let Some(id) = id else { return Ok(None) };
+        match self.vault().open(id).await {
+            Err(secrets::Error::Corrupt | secrets::Error::UnknownKey(_)) => Ok(None),
+            result => result.map(Some).map_err(unavailable),
+        }
+    }
+
+    async fn set_secret(&self, name: &Name, request: Request<Incoming>) -> Result<Report, ApiError> {
+        let SecretBytes(value) = read(request, MAX_SECRET_BYTES.div_ceil(3) * 4 + 2).await?;
+        let cluster = self.cluster().await?;
+        let old = cluster.catalog().secrets.get(name).map(|secret| &secret.id);
+        let mut report = Report::default();
+        if self.readable(old).await?.as_ref() != Some(&value) {
+            let (id, envelope) = self.vault().seal(&value).await.map_err(unavailable)?;
+            let record =
+                SecretRecord { id, updated_unix_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() };
+            report =
+                self.apply(|it, _| Ok(commands::set_secret(it, name, &record, envelope.clone()))).await?;
+        }
+        if !self.vault().encrypts().map_err(unavailable)? {
+            report.warnings.push(UNENCRYPTED.to_owned());
+        }
+        Ok(report)
+    }
+
+    /// The records of the service that a unit would be a replica of.
+    pub(super) async fn service_of(&self, unit: &UnitName) -> Result<Cluster, ApiError> {
+        let number = unit.instance().and_then(|instance| instance.parse().ok());
+        let Some((service, number)) = unit.prefix().parse::<Name>().ok().zip(number) else {
+            return Ok(Cluster::default());
+        };
+        let keys = [CatalogKey::Replica(service.clone(), number), CatalogKey::Service(service)];
+        let snapshot = self.store.read_together(&keys.map(|key| Place::Key(key.into()))).await;
+        Ok(Cluster::from_entries(snapshot.map_err(no_store)?.entries))
+    }
+
+    /// Whether a unit's journal is on this machine, including that of a failed replica that was removed.
+    pub(super) async fn has_journal(&self, unit: &UnitName) -> Result<bool, ApiError> {
+        Ok(self.is_here(unit)
+            || failed_on(&self.service_of(unit).await?, unit) == Some(self.config.machine_id))
+    }
+}
+
+/// The machine of the replica that failed a service's last deployment, if `unit` is that replica.
+pub(super) fn failed_on(cluster: &Cluster, unit: &UnitName) -> Option<MachineId> {
+    let service = cluster.catalog().services.get(&unit.prefix().parse().ok()?)?;
+    service.failure.as_ref()?.replica.as_ref().filter(|(failed, _)| failed == unit)?.1.parse().ok()
+}
+
+async fn read<T: DeserializeOwned>(request: Request<Incoming>, limit_bytes: usize) -> Result<T, ApiError> {
+    is_json(&request)?;
+    let body = read_body_up_to(request.into_body(), limit_bytes).await;
+    let body = body.map_err(|error| ApiError::new(400, error.to_string()))?;
+    serde_json::from_slice(&body)
+        .map_err(|error| ApiError::new(400, format!("unable to decode body: {error}")))
+}
+
+fn unavailable(error: secrets::Error) -> ApiError {
+    match error {
+        secrets::Error::Store(error) => no_store(error),
+        other => ApiError::new(500, format!("cannot encrypt secrets: {other}")),
+    }
+}

@@ -1,0 +1,78 @@
+//! The routes of services, volumes and secrets.
+
+use std::{fmt::Display, str::FromStr};
+
+use http::Method;
+use proa_base::ids::MachineId;
+use proa_fleet_model::{
+    api::ApiError,
+    service::{commands::Volumes, name::Name},
+};
+
+use super::{Query, bad, get};
+
+/// The first path segments of these routes.
+pub const COLLECTIONS: [&str; 4] = ["services", "stacks", "volumes", "secrets"];
+
+/// A request about services, volumes or secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServiceRoute {
+    /// `GET /services[?name=STACK-OR-SERVICE]`.
+    List(Option<Name>),
+    /// `PUT /stacks/NAME`.
+    Up(Name),
+    /// `DELETE /stacks/NAME[?volumes=true]`.
+    Down(Name, Volumes),
+    /// `POST /services/NAME/scale?replicas=N`.
+    Scale(Name, u32),
+    /// `POST /services/NAME/rollback[?to=VERSION]`.
+    Rollback(Name, Option<u32>),
+    /// `GET /volumes`.
+    Volumes,
+    /// `POST /volumes/NAME/unpin[?to=MACHINE]`.
+    Unpin(String, Option<MachineId>),
+    /// `GET /secrets`. No route returns a value.
+    Secrets,
+    /// `PUT /secrets/NAME`, with the value as a JSON string in base64.
+    SetSecret(Name),
+    /// `DELETE /secrets/NAME`.
+    RemoveSecret(Name),
+}
+
+pub(super) fn route(method: &Method, parts: &[&str], query: &Query) -> Result<ServiceRoute, ApiError> {
+    let named = |name: &str| name.parse::<Name>().map_err(|error| bad(error.to_string()));
+    Ok(match (method.as_str(), parts) {
+        ("GET", ["services"]) => ServiceRoute::List(parameter(query, "name")?),
+        ("PUT", ["stacks", name]) => ServiceRoute::Up(named(name)?),
+        ("DELETE", ["stacks", name]) => {
+            let deletes = parameter(query, "volumes")?.unwrap_or(false);
+            ServiceRoute::Down(named(name)?, if deletes { Volumes::Delete } else { Volumes::Keep })
+        }
+        ("POST", ["services", name, "scale"]) => {
+            let replicas =
+                parameter(query, "replicas")?.ok_or_else(|| bad("the parameter replicas is required"))?;
+            ServiceRoute::Scale(named(name)?, replicas)
+        }
+        ("POST", ["services", name, "rollback"]) => {
+            ServiceRoute::Rollback(named(name)?, parameter(query, "to")?)
+        }
+        ("GET", ["volumes"]) => ServiceRoute::Volumes,
+        ("POST", ["volumes", name, "unpin"]) => {
+            ServiceRoute::Unpin((*name).to_owned(), parameter(query, "to")?)
+        }
+        ("GET", ["secrets"]) => ServiceRoute::Secrets,
+        ("PUT", ["secrets", name]) => ServiceRoute::SetSecret(named(name)?),
+        ("DELETE", ["secrets", name]) => ServiceRoute::RemoveSecret(named(name)?),
+        _ => return Err(ApiError::new(404, format!("no such route: {method} /{}", parts.join("/")))),
+    })
+}
+
+/// The only parameter of a route.
+fn parameter<T: FromStr<Err: Display>>(query: &Query, name: &str) -> Result<Option<T>, ApiError> {
+    if let Some((other, _)) = query.iter().find(|(key, _)| key != name) {
+        return Err(bad(format!("unknown parameter {other:?}; expected {name}")));
+    }
+    get(query, name)
+        .map(|text| text.parse().map_err(|error| bad(format!("{name} {text:?}: {error}"))))
+        .transpose()
+}

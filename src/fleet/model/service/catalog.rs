@@ -1,0 +1,145 @@
+//! The part of a [`Cluster`](crate::cluster::Cluster) that holds the records of [`super::records`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use serde::de::DeserializeOwned;
+
+use super::name::Name;
+use super::records::{CatalogKey, Replica, SecretId, SecretRecord, ServiceRecord, Version, VolumeRecord};
+use crate::registry::{Entry, Millis, Revision};
+use crate::unit_name::UnitName;
+
+/// A record with the revision of its last write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored<T> {
+    /// The record.
+    pub record: T,
+    /// The revision that a guard compares with.
+    pub revision: Revision,
+}
+
+impl<T> Deref for Stored<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.record
+    }
+}
+
+/// Services, volumes, secrets and timers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    /// All services.
+    pub services: BTreeMap<Name, Stored<ServiceRecord>>,
+    /// Their versions, by service and number.
+    pub versions: BTreeMap<(Name, u32), Stored<Version>>,
+    /// Their replicas, by service and instance number.
+    pub replicas: BTreeMap<(Name, u32), Stored<Replica>>,
+    /// Volumes and pins, by ID.
+    pub volumes: BTreeMap<String, Stored<VolumeRecord>>,
+    /// Named secrets.
+    pub secrets: BTreeMap<Name, Stored<SecretRecord>>,
+    /// All encrypted values.
+    pub envelopes: BTreeSet<SecretId>,
+    /// The last run of each persistent timer.
+    pub timers: BTreeMap<UnitName, Stored<Millis>>,
+    /// The revision of the last `fleetctl up`.
+    pub submissions: Option<Revision>,
+    /// Records that cannot be parsed. Nothing that depends on them is changed.
+    pub unreadable: BTreeSet<CatalogKey>,
+}
+
+impl Catalog {
+    /// Stores an entry, or deletes the key. Returns the parse error, if any.
+    pub(crate) fn set(&mut self, key: CatalogKey, entry: Option<&Entry>) -> Option<String> {
+        let problem = match key.clone() {
+            CatalogKey::Service(name) => set(&mut self.services, name, entry),
+            CatalogKey::Version(name, number) => set(&mut self.versions, (name, number), entry),
+            CatalogKey::Replica(name, number) => set(&mut self.replicas, (name, number), entry),
+            CatalogKey::Volume(id) => set(&mut self.volumes, id, entry),
+            CatalogKey::Secret(name) => set(&mut self.secrets, name, entry),
+            CatalogKey::Timer(unit) => set(&mut self.timers, unit, entry),
+            CatalogKey::Envelope(id) => {
+                self.envelopes.remove(&id);
+                self.envelopes.extend(entry.map(|_| id));
+                None
+            }
+            CatalogKey::Submissions => {
+                self.submissions = entry.map(|entry| entry.mod_revision);
+                None
+            }
+            CatalogKey::Lock(_) => None,
+        };
+        self.unreadable.remove(&key);
+        self.unreadable.extend(problem.as_ref().map(|_| key));
+        problem
+    }
+
+    /// One version of a service.
+    pub fn version(&self, service: &Name, number: u32) -> Option<&Version> {
+        self.versions.get(&(service.clone(), number)).map(Deref::deref)
+    }
+
+    /// The version that a service should run.
+    pub fn target(&self, service: &Name) -> Option<&Version> {
+        self.version(service, self.services.get(service)?.target)
+    }
+
+    /// A service's versions, oldest first.
+    pub fn versions_of(&self, service: &Name) -> impl DoubleEndedIterator<Item = (u32, &Version)> + use<'_> {
+        numbered(&self.versions, service)
+    }
+
+    /// A service's replicas, oldest first.
+    pub fn replicas_of(&self, service: &Name) -> impl Iterator<Item = (u32, &Replica)> + use<'_> {
+        numbered(&self.replicas, service)
+    }
+
+    /// The service and the replica that a unit runs.
+    pub fn replica(&self, unit: &UnitName) -> Option<(&Name, &Replica)> {
+        let instance = unit.as_str().strip_suffix(".service")?.split_once('@')?.1;
+        let number = instance.parse().ok().filter(|_| !instance.starts_with('0'))?;
+        let ((service, _), replica) = self.replicas.get_key_value(&(unit.prefix().parse().ok()?, number))?;
+        Some((service, replica))
+    }
+
+    /// The current values of these secrets, or the name of one that does not exist.
+    ///
+    /// # Errors
+    /// The missing secret.
+    pub fn resolve_secrets(&self, names: &BTreeSet<Name>) -> Result<BTreeMap<Name, SecretId>, Name> {
+        let current = |name: &Name| Some((name.clone(), self.secrets.get(name)?.id.clone()));
+        names.iter().map(|name| current(name).ok_or_else(|| name.clone())).collect()
+    }
+
+    /// The values of a service's secrets, if one has changed since its last deployment attempt.
+    pub fn changed_secrets(&self, service: &Name) -> Option<BTreeMap<Name, SecretId>> {
+        let (record, target) = (self.services.get(service)?, self.target(service)?);
+        let current = self.resolve_secrets(&target.spec.secrets).ok()?;
+        let is_new = |(name, id): (&Name, &SecretId)| {
+            record.attempted_secrets.get(name) != Some(id) && target.secrets.get(name) != Some(id)
+        };
+        current.iter().any(is_new).then_some(current)
+    }
+}
+
+fn numbered<'a, T>(
+    map: &'a BTreeMap<(Name, u32), Stored<T>>,
+    service: &Name,
+) -> impl DoubleEndedIterator<Item = (u32, &'a T)> + use<'a, T> {
+    let range = map.range((service.clone(), 0)..=(service.clone(), u32::MAX));
+    range.map(|((_, number), stored)| (*number, &stored.record))
+}
+
+fn set<K: Ord, T: DeserializeOwned>(
+    map: &mut BTreeMap<K, Stored<T>>,
+    key: K,
+    entry: Option<&Entry>,
+) -> Option<String> {
+    map.remove(&key);
+    let entry = entry?;
+    let parsed = serde_json::from_slice(&entry.value);
+    let stored = parsed.map(|record| map.insert(key, Stored { record, revision: entry.mod_revision }));
+    stored.err().map(|error| error.to_string())
+}

@@ -1,0 +1,236 @@
+//! The transactions of `scale`, `rollback`, `down`, `unpin` and `secret`.
+
+use proa_base::ids::MachineId;
+
+use super::catalog::Catalog;
+use super::name::Name;
+use super::ports::Ports;
+use super::records::{CatalogKey, Cause, Phase, SecretRecord, ServiceRecord, Version, VolumeRecord};
+use super::submit::{Change, Report, check_count};
+use super::volumes::{self, Group};
+use super::{status, upkeep};
+use crate::api::ApiError;
+use crate::cluster::Cluster;
+use crate::registry::Key;
+use crate::txn::{MAX_TXN_OPS, Op, Txn, delete, json, put, unchanged};
+use crate::unit_name::{UnitName, with_default_type};
+
+/// The transactions of a command, in order, and its response.
+pub type Outcome = Result<(Vec<Txn>, Report), ApiError>;
+
+/// Writes a service's record, and deploys `version` if there is one.
+pub(super) fn write_service(
+    catalog: &Catalog,
+    name: &Name,
+    mut record: ServiceRecord,
+    version: Option<&Version>,
+) -> Txn {
+    let key = Key::from(CatalogKey::Service(name.clone()));
+    let guards = vec![unchanged(&key, catalog.services.get(name).map(|old| old.revision))];
+    let mut ops = Vec::new();
+    if let Some(version) = version {
+        let number = record.deploy(version);
+        ops.push(put(&CatalogKey::Version(name.clone(), number).into(), json(version), None));
+    }
+    ops.push(put(&key, json(&record), None));
+    Txn { guards, ops }
+}
+
+fn existing<'a>(catalog: &'a Catalog, name: &Name) -> Result<(ServiceRecord, &'a Version), ApiError> {
+    let record = catalog.services.get(name).filter(|it| !it.removing).map(|it| it.record.clone());
+    let unknown = || ApiError::new(404, format!("service {name} does not exist; see fleetctl list-services"));
+    record.zip(catalog.target(name)).ok_or_else(unknown)
+}
+
+/// Refuses to change the unit of a replica, unless it is in an `allowed` phase.
+///
+/// # Errors
+/// 409 with the commands to use instead.
+pub fn check_unmanaged(catalog: &Catalog, unit: &UnitName, allowed: &[Phase]) -> Result<(), ApiError> {
+    let Some((service, _)) = catalog.replica(unit).filter(|(_, it)| !allowed.contains(&it.phase)) else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        409,
+        format!(
+            "it is a replica of the service {service}; use fleetctl up, scale or down, or destroy the unit to have it replaced"
+        ),
+    ))
+}
+
+/// Sets a service's replica count.
+///
+/// # Errors
+/// 404 for an unknown service, 400 for a count that it cannot have.
+pub fn scale(catalog: &Catalog, name: &Name, replicas: u32) -> Outcome {
+    let (mut record, target) = existing(catalog, name)?;
+    if target.spec.global {
+        return Err(ApiError::new(
+            400,
+            format!("service {name} is global: it has one replica on every machine"),
+        ));
+    }
+    check_count(name, &target.spec, replicas)?;
+    let changes =
+        vec![Change::new(name, format!("scale from {} to {replicas}", record.replicas), &[record.target])];
+    if !record.is_deploying() {
+        record.failure = None;
+    }
+    let txn = write_service(catalog, name, ServiceRecord { replicas, waiting: None, ..record }, None);
+    Ok((vec![txn], Report { changes, warnings: Vec::new() }))
+}
+
+/// Deploys an earlier version again, with its image digest and secrets. By default, this cancels the
+/// deployment in progress or else reverts the last one.
+///
+/// # Errors
+/// 404 for an unknown service or version, 409 if there is none to return to or its ports are taken.
+pub fn rollback(catalog: &Catalog, name: &Name, to: Option<u32>) -> Outcome {
+    let (mut record, target) = existing(catalog, name)?;
+    let conflict = |reason: String| ApiError::new(409, format!("cannot roll back {name}: {reason}"));
+    let number = to.or(if record.is_deploying() { record.stable } else { record.previous });
+    let number = number.ok_or_else(|| conflict("no earlier version was deployed successfully".to_owned()))?;
+    let unknown =
+        || ApiError::new(404, format!("{name} has no version {number}; see fleetctl history {name}"));
+    let old = catalog.version(name, number).ok_or_else(unknown)?;
+    let submission = catalog.services[name].revision.0;
+    let mut version = Version { cause: Cause::Rollback(number), submission, ..old.clone() };
+    check_count(name, &version.spec, record.replicas)?;
+    Ports::except(catalog, |other| other == name)
+        .claim(name, &mut version.spec.network.ports)
+        .map_err(conflict)?;
+    record.attempted_secrets = catalog.resolve_secrets(&version.spec.secrets).unwrap_or_default();
+    let is_cancel = record.stable == Some(number);
+    if is_cancel {
+        record = ServiceRecord { target: number, failure: None, network: old.spec.network.clone(), ..record };
+    }
+    let changes =
+        vec![Change::new(name, format!("roll back to version {number}"), &[number, record.last_version + 1])];
+    let warnings = volumes::writes(&target.spec).then(|| status::data_warning(name)).into_iter().collect();
+    Ok((
+        vec![write_service(catalog, name, record, (!is_cancel).then_some(&version))],
+        Report { changes, warnings },
+    ))
+}
+
+/// The fate of a stack's volumes in [`down`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Volumes {
+    /// The data and its location are kept for the next `up`.
+    Keep,
+    /// The data of the stack's own volumes is deleted.
+    Delete,
+}
+
+/// Removes the stack of this name, or else the service.
+///
+/// # Errors
+/// 404 if there is neither.
+pub fn down(catalog: &Catalog, name: &Name, fate: Volumes) -> Outcome {
+    let is_stack =
+        catalog.services.values().any(|it| it.stack == *name) || !catalog.services.contains_key(name);
+    let is_removed =
+        |service: &Name| *name == *if is_stack { &catalog.services[service].stack } else { service };
+    let (mut txns, mut report) = (Vec::new(), Report::default());
+    for (service, record) in catalog.services.iter().filter(|(service, _)| is_removed(service)) {
+        let removing = ServiceRecord { removing: true, ..record.record.clone() };
+        txns.extend((!record.removing).then(|| write_service(catalog, service, removing, None)));
+        report.changes.push(Change::new(service, "remove", &[]));
+    }
+    let stack = if is_stack { name } else { &catalog.services[name].stack };
+    let own = catalog.volumes.iter().filter(|(id, volume)| {
+        volume.stack.as_ref() == Some(stack) && (is_stack || volumes::users(catalog, id).any(is_removed))
+    });
+    let own: Vec<_> = own.collect();
+    if report.changes.is_empty() && own.is_empty() {
+        return Err(ApiError::new(
+            404,
+            format!("no stack or service is named {name}; see fleetctl list-services"),
+        ));
+    }
+    // The location of a host directory or an external volume is kept with its data.
+    for (id, volume) in own.into_iter().filter(|(_, it)| fate == Volumes::Delete && it.owned && !it.deleting)
+    {
+        match volumes::users(catalog, id).find(|user| !is_removed(user)) {
+            Some(user) => report.warnings.push(format!("the volume {id} is kept, because {user} uses it")),
+            None => {
+                let key = Key::from(CatalogKey::Volume(id.clone()));
+                let ops =
+                    vec![put(&key, json(&VolumeRecord { deleting: true, ..volume.record.clone() }), None)];
+                txns.push(Txn { guards: vec![unchanged(&key, Some(volume.revision))], ops });
+            }
+        }
+    }
+    Ok((txns, report))
+}
+
+/// Forgets where the data of a service, a unit or a volume is, or declares that it is on `to` now.
+///
+/// # Errors
+/// 404 if nothing of that name is pinned. 409 if the data's machine is available and `to` is not given.
+pub fn unpin(cluster: &Cluster, name: &str, to: Option<MachineId>) -> Outcome {
+    let catalog = cluster.catalog();
+    let service = catalog.services.iter().find(|(service, _)| service.as_str() == name);
+    let group =
+        service.and_then(|(name, it)| Some(Group::of(catalog, name, &it.stack, &catalog.target(name)?.spec)));
+    let unit_pin = with_default_type(name).parse().ok().map(|unit| volumes::pin_id(&unit));
+    let named =
+        || catalog.volumes.iter().filter(|(id, _)| *id == name || Some(*id) == unit_pin.as_ref()).collect();
+    let pins = group.map_or_else(named, |group| group.pins(catalog));
+    if pins.is_empty() {
+        return Err(ApiError::new(404, format!("{name} is not pinned; see fleetctl list-volumes")));
+    }
+    let (mut ops, mut report) = (Vec::new(), Report::default());
+    for (id, pin) in pins.into_iter().filter(|(_, pin)| Some(pin.machine) != to) {
+        let (key, machine) = (Key::from(CatalogKey::Volume(id.clone())), pin.machine.short());
+        let is_available = cluster.machines().contains_key(&pin.machine) && !cluster.is_draining(pin.machine);
+        let is_here = |user: &Name| catalog.replicas_of(user).any(|(_, it)| it.phase != Phase::Stopping);
+        let is_used = volumes::users(catalog, id).any(is_here)
+            || pin.source.parse().is_ok_and(|unit| cluster.machines_of(&unit).next().is_some());
+        if to.is_none() && is_available && is_used {
+            let text = format!(
+                "{name} runs with its data on machine {machine}; to move it anyway, add --to MACHINE"
+            );
+            return Err(ApiError::new(409, text));
+        }
+        ops.push(match to.filter(|_| !pin.deleting && !pin.per_machine) {
+            Some(machine) => put(&key, json(&VolumeRecord { machine, ..pin.record.clone() }), None),
+            None => delete(&key),
+        });
+        ops.extend(pin.deleting.then(|| delete(&Key::Unit(upkeep::removal_unit(id)))));
+        report
+            .warnings
+            .push(format!("the data of {} stays on machine {machine} and is not copied", pin.source));
+    }
+    Ok((ops.chunks(MAX_TXN_OPS).map(|ops| Txn { guards: Vec::new(), ops: ops.to_vec() }).collect(), report))
+}
+
+/// Gives a secret a new value. The planner then rolls its users.
+pub fn set_secret(cluster: &Cluster, name: &Name, record: &SecretRecord, envelope: Op) -> (Vec<Txn>, Report) {
+    let catalog = cluster.catalog();
+    let ops = vec![envelope, put(&CatalogKey::Secret(name.clone()).into(), json(record), None)];
+    let users = catalog
+        .services
+        .keys()
+        .filter(|it| catalog.target(it).is_some_and(|it| it.secrets.contains_key(name)));
+    let changes = users
+        .map(|user| {
+            Change::new(user, format!("update (secrets: {name})"), &[catalog.services[user].last_version + 1])
+        })
+        .collect();
+    (vec![Txn { guards: Vec::new(), ops }], Report { changes, warnings: Vec::new() })
+}
+
+/// Removes a secret.
+///
+/// # Errors
+/// 404 if it does not exist, 409 if it is in use.
+pub fn remove_secret(cluster: &Cluster, name: &Name) -> Outcome {
+    let secret = status::secrets(cluster).into_iter().find(|secret| secret.name == *name);
+    let secret = secret.ok_or_else(|| ApiError::new(404, format!("the secret {name} does not exist")))?;
+    if !secret.users.is_empty() {
+        return Err(ApiError::new(409, format!("the secret {name} is used by {}", secret.users.join(", "))));
+    }
+    let guards = vec![unchanged(&CatalogKey::Submissions.into(), cluster.catalog().submissions)];
+    Ok((vec![Txn { guards, ops: vec![delete(&CatalogKey::Secret(name.clone()).into())] }], Report::default()))
+}

@@ -1,0 +1,58 @@
+//! The names of the fields in which two versions differ. Values are never included.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::container::Confidential;
+use super::records::Version;
+use super::spec::Workload;
+
+/// Variables, files or secrets that are named before the rest is counted.
+const MAX_NAMED: usize = 5;
+
+/// Empty exactly if the versions run the same replicas in the same way.
+pub(super) fn fields(
+    (old, before): (&Version, &Confidential),
+    (new, after): (&Version, &Confidential),
+) -> Vec<String> {
+    let (a, b) = (&old.spec, &new.spec);
+    let mut flags = match (&a.workload, &b.workload) {
+        (Workload::Container(a), Workload::Container(b)) => vec![
+            ("image", a.image != b.image),
+            ("container options", a.options != b.options),
+            ("mounts", a.mounts != b.mounts),
+            ("restart policy", a.restart != b.restart),
+        ],
+        (a, b) => vec![("unit file", a != b)],
+    };
+    flags.extend([
+        ("command", (&before.entrypoint, &before.command) != (&after.entrypoint, &after.command)),
+        ("health check", before.health_check != after.health_check),
+        ("labels", before.labels != after.labels),
+        ("ports", a.network.ports != b.network.ports),
+        ("networks", a.network.networks != b.network.networks),
+        ("placement", a.placement != b.placement),
+        ("update policy", (a.update, a.rollback) != (b.update, b.rollback)),
+        ("dependencies", a.depends_on != b.depends_on),
+    ]);
+    let mut fields: Vec<String> =
+        flags.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).into()).collect();
+    fields.extend(keys("environment", &before.environment, &after.environment));
+    fields.extend(keys("files", &before.files, &after.files));
+    fields.extend(keys("secrets", &old.secrets, &new.secrets));
+    if fields.is_empty() && (a != b || old.confidential != new.confidential) {
+        fields.push("settings".to_owned());
+    }
+    fields
+}
+
+fn keys<K: Ord + ToString, V: PartialEq>(
+    field: &str,
+    old: &BTreeMap<K, V>,
+    new: &BTreeMap<K, V>,
+) -> Option<String> {
+    let changed: BTreeSet<&K> =
+        old.keys().chain(new.keys()).filter(|key| old.get(key) != new.get(key)).collect();
+    let mut names: Vec<String> = changed.iter().take(MAX_NAMED).map(|key| (*key).to_string()).collect();
+    names.extend((changed.len() > MAX_NAMED).then(|| format!("and {} more", changed.len() - MAX_NAMED)));
+    (!names.is_empty()).then(|| format!("{field}: {}", names.join(" ")))
+}

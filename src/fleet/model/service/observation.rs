@@ -1,0 +1,101 @@
+//! The condition of a replica, derived from the state that its machine reports.
+
+use proa_base::ids::MachineId;
+use serde::{Deserialize, Serialize};
+
+use super::container::{STATUS_PULLED, STATUS_PULLING, STATUS_STARTING, STATUS_UNHEALTHY};
+use crate::cluster::Cluster;
+use crate::registry::{DesiredState, StateRecord, UnitRecord};
+use crate::unit_name::UnitName;
+
+/// The condition of a unit on one machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Health {
+    /// The machine has not acted on the latest request, or is down.
+    Pending,
+    /// It is pulling its image.
+    Pulling,
+    /// It runs but has not been healthy yet.
+    Starting,
+    /// It runs and passes its health check, if it has one.
+    Healthy,
+    /// It runs and fails its health check.
+    Unhealthy,
+    /// It has exited with status 0.
+    Exited,
+    /// It has exited, and systemd will restart it.
+    Restarting,
+    /// It has failed and will not be restarted.
+    Failed,
+    /// It does not run, and has not failed or was asked to stop.
+    Stopped,
+}
+
+impl Health {
+    /// Whether the unit does its work or has done it.
+    pub fn is_ready(self) -> bool {
+        matches!(self, Self::Healthy | Self::Exited)
+    }
+}
+
+/// A unit's health with the state that it was derived from.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation<'a> {
+    /// The condition.
+    pub health: Health,
+    /// The state, if it is about the unit's current file.
+    pub state: Option<&'a StateRecord>,
+}
+
+impl<'a> Observation<'a> {
+    /// Observes a unit on a machine.
+    pub fn of(cluster: &'a Cluster, unit: &UnitName, machine: MachineId) -> Self {
+        let record = cluster.known_unit(unit).map(|known| known.record);
+        let state = cluster.states().get(unit).and_then(|on| on.get(&machine));
+        match record.zip(state).filter(|(record, state)| record.hash == state.hash) {
+            Some((record, state)) => Self { health: health(&record, state), state: Some(state) },
+            None => Self { health: Health::Pending, state: None },
+        }
+    }
+
+    /// The number of automatic restarts.
+    pub fn restarts(&self) -> u32 {
+        self.state.map_or(0, |state| state.detail.restarts)
+    }
+
+    /// The image reference that a pull has resolved.
+    pub fn pulled(&self) -> Option<&'a str> {
+        self.state?.detail.status.strip_prefix(STATUS_PULLED).filter(|_| self.health == Health::Exited)
+    }
+}
+
+/// Whether a unit's status text has a meaning here. Others are not reported, because they may change often.
+pub fn is_known_status(text: &str) -> bool {
+    [STATUS_PULLING, STATUS_STARTING, STATUS_UNHEALTHY].contains(&text)
+        || (text.starts_with(STATUS_PULLED) && text.len() <= 1024)
+}
+
+fn health(record: &UnitRecord, state: &StateRecord) -> Health {
+    let is_idle = state.detail.idle == Some(record.launch);
+    if record.desired != DesiredState::Launched {
+        return if is_idle { Health::Stopped } else { Health::Pending };
+    }
+    if state.problem.is_some() && is_idle && state.reached == DesiredState::Launched {
+        return Health::Failed;
+    }
+    if state.launch != record.launch {
+        return Health::Pending;
+    }
+    match (state.active.as_str(), state.sub.as_str(), state.detail.status.as_str()) {
+        (_, sub, _) if sub.contains("auto-restart") => Health::Restarting,
+        ("failed", ..) if is_idle => Health::Failed,
+        ("inactive", ..) if is_idle => Health::Stopped,
+        ("active", "exited", _) => Health::Exited,
+        ("active" | "activating", _, STATUS_UNHEALTHY) => Health::Unhealthy,
+        ("active" | "reloading", ..) => Health::Healthy,
+        ("activating", _, STATUS_PULLING) => Health::Pulling,
+        ("activating", _, STATUS_STARTING) => Health::Starting,
+        _ => Health::Pending,
+    }
+}

@@ -1,0 +1,275 @@
+//! The registry records of services, volumes, secrets, locks and timers.
+//!
+//! | key under `/proa/fleet/` | value | written by |
+//! |---|---|---|
+//! | `services/<service>` | [`ServiceRecord`] | API and engine |
+//! | `versions/<service>/<number>` | [`Version`] | API and engine |
+//! | `replicas/<service>/<number>` | [`Replica`] | engine |
+//! | `volumes/<id>` | [`VolumeRecord`] | engine and API |
+//! | `secrets/<name>` | [`SecretRecord`] | API |
+//! | `envelopes/<id>` | the encrypted key of one secret value | API |
+//! | `locks/<name>` | the holder, under its machine's lease | agent |
+//! | `timers/<unit>` | the time of the last run | engine |
+//! | `submissions` | empty; its revision serializes `fleetctl up` | API |
+//!
+//! Earlier releases log these keys as unreadable and otherwise ignore them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use proa_base::ids::MachineId;
+use serde::{Deserialize, Serialize};
+
+use super::{is_default, name::Name, network::Network, spec::Spec};
+use crate::registry::{Key, id_text};
+use crate::unit_name::UnitName;
+
+/// The random ID of an encrypted value. A value never changes.
+pub type SecretId = Name;
+
+/// A key in the table of this module.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs)]
+pub enum CatalogKey {
+    Service(Name),
+    Version(Name, u32),
+    Replica(Name, u32),
+    Volume(String),
+    Secret(Name),
+    Envelope(SecretId),
+    Lock(String),
+    Timer(UnitName),
+    Submissions,
+}
+
+impl CatalogKey {
+    pub(crate) fn parse(parts: &[&str]) -> Option<Self> {
+        Some(match parts {
+            ["services", name] => Self::Service(name.parse().ok()?),
+            ["versions", name, number] => Self::Version(name.parse().ok()?, number.parse().ok()?),
+            ["replicas", name, number] => Self::Replica(name.parse().ok()?, number.parse().ok()?),
+            ["volumes", id @ ..] => Self::Volume(id.join("/")),
+            ["secrets", name] => Self::Secret(name.parse().ok()?),
+            ["envelopes", id] => Self::Envelope(id.parse().ok()?),
+            ["locks", name @ ..] => Self::Lock(name.join("/")),
+            ["timers", unit] => Self::Timer(unit.parse().ok()?),
+            ["submissions"] => Self::Submissions,
+            _ => return None,
+        })
+    }
+}
+
+impl fmt::Display for CatalogKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Service(name) => write!(f, "services/{name}"),
+            Self::Version(name, number) => write!(f, "versions/{name}/{number}"),
+            Self::Replica(name, number) => write!(f, "replicas/{name}/{number}"),
+            Self::Volume(id) => write!(f, "volumes/{id}"),
+            Self::Secret(name) => write!(f, "secrets/{name}"),
+            Self::Envelope(id) => write!(f, "envelopes/{id}"),
+            Self::Lock(name) => write!(f, "locks/{name}"),
+            Self::Timer(unit) => write!(f, "timers/{unit}"),
+            Self::Submissions => f.write_str("submissions"),
+        }
+    }
+}
+
+impl From<CatalogKey> for Key {
+    fn from(key: CatalogKey) -> Self {
+        Self::Catalog(key)
+    }
+}
+
+/// A service's desired state and the progress of its deployment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceRecord {
+    /// The stack that it belongs to.
+    pub stack: Name,
+    /// The replica count, unless the service is global.
+    pub replicas: u32,
+    /// The version that all replicas should run.
+    pub target: u32,
+    /// The last version whose deployment completed.
+    pub stable: Option<u32>,
+    /// The stable version before that.
+    pub previous: Option<u32>,
+    /// The highest version number so far.
+    pub last_version: u32,
+    /// The highest instance number so far.
+    pub last_instance: u32,
+    /// The secrets of the last deployment attempt. A value that failed is not tried again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attempted_secrets: BTreeMap<Name, SecretId>,
+    /// The failure of the last deployment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failure: Option<Failure>,
+    /// The obstacle that keeps the planner from its next step.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub waiting: Option<Waiting>,
+    /// Set by `fleetctl down`. The record is deleted after the last replica has stopped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub removing: bool,
+    /// A copy of the target version's network configuration, for the network daemon.
+    #[serde(default)]
+    pub network: Network,
+}
+
+impl ServiceRecord {
+    /// Makes `version` the target under a new number, and returns that number.
+    pub(crate) fn deploy(&mut self, version: &Version) -> u32 {
+        self.last_version += 1;
+        self.target = self.last_version;
+        self.network = version.spec.network.clone();
+        (self.failure, self.waiting) = (None, None);
+        self.target
+    }
+
+    /// Whether the target version has yet to be deployed completely.
+    pub fn is_deploying(&self) -> bool {
+        self.stable != Some(self.target)
+    }
+}
+
+/// The reason why a service makes no progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Waiting {
+    /// This service of `depends_on` is not ready.
+    Dependency(Name),
+    /// No machine can run a replica, for this reason.
+    Placement(String),
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Dependency(name) => write!(f, "its dependency {name} is not ready"),
+            Self::Placement(reason) => f.write_str(reason),
+        }
+    }
+}
+
+/// A failed deployment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Failure {
+    /// The version that failed.
+    pub version: u32,
+    /// The cause, for users.
+    pub reason: String,
+    /// The failed replica's unit and machine ID. The journal there outlives the unit.
+    pub replica: Option<(UnitName, String)>,
+    /// Whether the version has run with a writable volume.
+    pub wrote_data: bool,
+}
+
+/// One version of a service. Only `image` is ever modified, once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Version {
+    /// The public part of its definition.
+    pub spec: Spec,
+    /// The encrypted part, unless that is empty.
+    pub confidential: Option<SecretId>,
+    /// The values of `spec.secrets`.
+    pub secrets: BTreeMap<Name, SecretId>,
+    /// The image reference that the first pull resolved.
+    pub image: Option<String>,
+    /// The cause of the version.
+    pub cause: Cause,
+    /// A store revision that the versions of one command have in common.
+    pub submission: i64,
+}
+
+/// The cause of a new version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Cause {
+    /// `fleetctl up`.
+    #[default]
+    Up,
+    /// A check for a new image. The version is discarded if the digest is the same.
+    Pull,
+    /// A changed secret.
+    Secret,
+    /// `fleetctl rollback` to this version.
+    Rollback(u32),
+}
+
+/// One replica. It never changes its machine or version; another replica replaces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Replica {
+    /// Its version.
+    pub version: u32,
+    /// Its position, which it shares with the replica that it replaces.
+    pub slot: u32,
+    /// Its machine.
+    #[serde(with = "id_text")]
+    pub machine: MachineId,
+    /// Its progress.
+    pub phase: Phase,
+    /// It starts only after its predecessor has stopped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stop_first: bool,
+    /// Its predecessor was a running process, so an exit with status 0 is a failure too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub must_run: bool,
+}
+
+/// The phases of a replica, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Phase {
+    /// Its machine pulls the image. The workload has not been started.
+    Preparing,
+    /// It has been started, but has not been healthy for long enough.
+    Starting,
+    /// It has been healthy for the monitoring period.
+    Running,
+    /// It is a job that has succeeded.
+    Completed,
+    /// It is deleted once its machine confirms the stop.
+    Stopping,
+}
+
+/// The unit of a replica.
+pub fn unit_name(service: &Name, instance: u32) -> UnitName {
+    format!("{service}@{instance}.service").parse().expect("a name is valid in a unit name")
+}
+
+/// The location of a volume's data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeRecord {
+    /// The machine that has the data.
+    #[serde(with = "id_text")]
+    pub machine: MachineId,
+    /// The stack that first used it; `None` for the pin of a plain unit.
+    pub stack: Option<Name>,
+    /// The volume's name or path, or the unit's name.
+    pub source: String,
+    /// Whether `down --volumes` deletes the data.
+    pub owned: bool,
+    /// It is one machine's copy of a global service's volume, and pins nothing.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub per_machine: bool,
+    /// Its deletion has been requested.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub deleting: bool,
+}
+
+/// The current value of a named secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretRecord {
+    /// The encrypted value.
+    pub id: SecretId,
+    /// The time when it was set.
+    pub updated_unix_s: u64,
+}
+
+/// The start of the names of secrets that hold registry logins, which every machine receives.
+pub const LOGIN_PREFIX: &str = "registry-login.";

@@ -1,0 +1,203 @@
+//! The phases of existing replicas: prepared, started, ready, failed and stopped.
+
+use super::Rollout;
+use crate::registry::{DesiredState, Key, Millis, StateRecord};
+use crate::service::memory::Timers;
+use crate::service::observation::Health;
+use crate::service::records::{CatalogKey, Cause, Phase, Replica, Version, unit_name};
+use crate::service::{template, volumes};
+use crate::txn::Guard;
+
+/// Restarts that make a crash loop: 15 s with the default backoff. Many applications exit until their
+/// database is up, so a first deployment tolerates as many. An update tolerates none.
+const CRASH_LOOP_RESTARTS: u32 = 4;
+/// The limit for an image pull: 4 GB at 10 Mbit/s.
+const PULL_TIMEOUT_MS: u64 = 3_600_000;
+/// The time for which a replica that has been ready may fail its health check before it is moved.
+const UNHEALTHY_MS: u64 = 300_000;
+/// The time for which a replica that has been ready may be stopped, as it is while its machine shuts down.
+const STOPPED_MS: u64 = 10_000;
+
+impl Rollout<'_, '_> {
+    fn timers(&self, number: u32) -> Option<Timers> {
+        self.context.memory.replicas.get(&(self.name.clone(), number)).copied()
+    }
+
+    /// Deletes the replicas that have stopped, and stops those whose unit somebody has changed.
+    pub(super) fn reap(&mut self) {
+        for (number, replica) in self.replicas.clone() {
+            if self.writes.is_full() {
+                return;
+            }
+            let known = self.context.cluster.known_unit(&unit_name(self.name, number));
+            if known.map(|known| known.record.desired) != Some(self.desired_state(&replica)) {
+                self.stop(number, "its unit was stopped or destroyed");
+            } else if replica.phase == Phase::Stopping && (self.context.is_lost)(replica.machine) {
+                self.writes.guard(Guard::Missing(Key::Machine(replica.machine).to_string()));
+                self.delete(number);
+            } else if replica.phase == Phase::Stopping && self.has_stopped(number) {
+                self.delete(number);
+            }
+        }
+    }
+
+    fn has_stopped(&self, number: u32) -> bool {
+        let seen = self.observe(number);
+        // After an OS rollback, the agent may be of a release that does not confirm stops.
+        let is_older_release = self.context.machines.check(self.replicas[&number].machine, []).is_err();
+        let is_down = |state: &StateRecord| {
+            state.reached == DesiredState::Loaded && matches!(state.active.as_str(), "inactive" | "failed")
+        };
+        seen.health == Health::Stopped || (is_older_release && seen.state.is_some_and(is_down))
+    }
+
+    /// The way in which a live replica has failed, if it has.
+    pub(super) fn fault(&self, number: u32) -> Option<String> {
+        let (replica, seen, timers) = (self.replicas[&number], self.observe(number), self.timers(number)?);
+        if self.writes.has_rewritten(number) || self.desired_state(&replica) != DesiredState::Launched {
+            return None;
+        }
+        let spec = &self.version(replica.version).spec;
+        let lasted = |since: Millis, limit_ms: u64| self.context.now.0 - since.0 >= limit_ms;
+        let is_new = replica.phase < Phase::Running;
+        let is_update = self.record.stable.is_some_and(|stable| replica.version > stable) && !spec.job;
+        let restarts = seen.restarts().saturating_sub(timers.settled_restarts);
+        let text = match seen.health {
+            Health::Failed => match seen.state.and_then(|state| state.problem.as_ref()) {
+                Some(problem) => return Some(format!("could not be started ({problem})")),
+                None if replica.phase == Phase::Preparing => "could not pull its image",
+                None => "failed",
+            },
+            Health::Pulling if lasted(timers.stage_since, PULL_TIMEOUT_MS) => "timed out pulling its image",
+            _ if replica.phase == Phase::Preparing => return None,
+            health if is_update && (restarts > 0 || health == Health::Restarting) => "crashed",
+            health if restarts >= CRASH_LOOP_RESTARTS && !health.is_ready() => "keeps crashing",
+            Health::Exited if replica.must_run && (is_new || is_update) => "exited",
+            Health::Stopped if is_new || lasted(timers.health_since, STOPPED_MS) => "stopped",
+            Health::Unhealthy if is_new || is_update || lasted(timers.health_since, UNHEALTHY_MS) => {
+                "failed its health check"
+            }
+            Health::Pending | Health::Starting | Health::Restarting
+                if is_new && !spec.job && lasted(timers.stage_since, spec.update.timeout_ms) =>
+            {
+                return Some(format!("did not become healthy within {} s", spec.update.timeout_ms / 1000));
+            }
+            _ => return None,
+        };
+        Some(text.to_owned())
+    }
+
+    /// Moves each replica that is not ready yet to its next phase, or abandons it.
+    pub(super) fn advance(&mut self) {
+        for number in self.live() {
+            let replica = self.replicas[&number];
+            if replica.phase >= Phase::Running || self.writes.is_full() {
+                continue;
+            }
+            let is_expendable = replica.phase == Phase::Preparing || self.predecessor(number).is_some();
+            let is_superseded =
+                ![Some(self.record.target), self.record.stable].contains(&Some(replica.version));
+            if is_expendable && is_superseded {
+                self.stop(number, "its version is no longer wanted");
+            } else if let Some(reason) = self.displacement(&replica).filter(|_| is_expendable) {
+                self.stop(number, reason);
+            } else if let Some(fault) = self.fault(number) {
+                if is_expendable {
+                    self.context.memory.back_off(
+                        self.name,
+                        replica.version,
+                        replica.machine,
+                        self.context.now,
+                    );
+                    self.stop(number, &format!("it {fault}"));
+                }
+            } else if replica.phase == Phase::Preparing {
+                self.launch_if_prepared(number);
+            } else {
+                self.accept_if_ready(number);
+            }
+        }
+    }
+
+    fn launch_if_prepared(&mut self, number: u32) {
+        let (replica, seen) = (self.replicas[&number], self.observe(number));
+        let version = self.version(replica.version);
+        match (template::image(&version.spec), seen.pulled()) {
+            (Some(_), Some(image)) if version.image.is_none() => return self.resolve_image(number, image),
+            (Some(_), Some(_)) => {}
+            (None, _) if seen.health == Health::Stopped => {}
+            (Some(_) | None, _) => return,
+        }
+        if replica.stop_first {
+            // A completed job stays until its successor has succeeded, so that a rollback does not run it again.
+            if let Some(old) =
+                self.predecessor(number).filter(|old| self.replicas[old].phase != Phase::Completed)
+            {
+                return self.stop(old, &format!("{} replaces it", unit_name(self.name, number)));
+            }
+            if self.is_obstructed(number) {
+                return;
+            }
+        }
+        self.set_phase(number, Phase::Starting);
+        self.log(format!("starting {}", unit_name(self.name, number)));
+    }
+
+    fn resolve_image(&mut self, number: u32, image: &str) {
+        let of = self.replicas[&number].version;
+        let version = Version { image: Some(image.to_owned()), ..self.version(of).clone() };
+        let is_same = self.record.stable.is_some_and(|stable| self.version(stable).image == version.image);
+        self.writes.put(CatalogKey::Version(self.name.clone(), of), &version);
+        self.log(format!("version {of} uses the image {image}"));
+        if version.cause == Cause::Pull && is_same {
+            self.return_to_stable();
+            self.stop(number, "the image has not changed");
+        }
+    }
+
+    /// Whether something may still run that must not overlap with this replica.
+    fn is_obstructed(&self, number: u32) -> bool {
+        let (replica, cluster) = (self.replicas[&number], self.context.cluster);
+        let spec = &self.version(replica.version).spec;
+        let is_rival = |(other, it): (&u32, &Replica)| {
+            let is_near = it.slot == replica.slot || it.machine == replica.machine;
+            *other != number && is_near && it.phase == Phase::Stopping
+        };
+        // A machine that returns from a partition still runs the replicas that were deleted meanwhile. It
+        // reports them together with this replica's preparation.
+        let has_orphan = cluster.states().iter().any(|(unit, on)| {
+            let is_running = |state: &StateRecord| !matches!(state.active.as_str(), "inactive" | "failed");
+            on.get(&replica.machine).is_some_and(is_running)
+                && unit.instance().is_some()
+                && !cluster.units().contains_key(unit)
+        });
+        // A renamed service shares its volumes with the one that is being removed.
+        let has_departing_user = spec.volumes.iter().any(|volume| {
+            let id = volumes::id(&self.record.stack, volume);
+            volumes::users(self.catalog, &id).any(|user| self.catalog.services[user].removing)
+        });
+        self.replicas.iter().any(is_rival) || has_orphan || has_departing_user
+    }
+
+    fn accept_if_ready(&mut self, number: u32) {
+        let (health, Some(timers)) = (self.observe(number).health, self.timers(number)) else { return };
+        let is_job = self.version(self.replicas[&number].version).spec.job;
+        let monitor_ms = self.policy().monitor_ms;
+        let is_ready = match health {
+            Health::Exited => true,
+            Health::Healthy => !is_job && self.context.has_elapsed(timers.health_since, monitor_ms),
+            _ => false,
+        };
+        if is_ready {
+            let unit = unit_name(self.name, number);
+            self.log(format!("{unit} is ready"));
+            if let Some(old) = self.predecessor(number) {
+                self.stop(old, &format!("{unit} replaces it"));
+            }
+            self.set_phase(number, if is_job { Phase::Completed } else { Phase::Running });
+            if self.record.stable.is_some() {
+                self.context.memory.replaced_at.insert(self.name.clone(), self.context.now);
+            }
+        }
+    }
+}

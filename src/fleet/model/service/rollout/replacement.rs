@@ -1,0 +1,309 @@
+//! The creation of replicas: for empty slots, new versions, drains, failures and rebalancing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use proa_base::ids::MachineId;
+
+use super::Rollout;
+use crate::service::container::RestartCondition;
+use crate::service::observation::Health;
+use crate::service::placement::{Request, Unfit};
+use crate::service::records::{Phase, Replica, Waiting};
+use crate::service::spec::Workload;
+use crate::service::template;
+use crate::service::volumes::{self, Group};
+
+/// The time for which a machine must have accepted units before healthy replicas move to it.
+const REBALANCE_AFTER_MS: u64 = 10_000;
+
+/// A slot that needs a new replica.
+#[derive(Clone, Copy)]
+struct Vacancy {
+    slot: u32,
+    /// The instance number of the replica to replace.
+    old: Option<u32>,
+    /// The slot's machine, in a global service.
+    only: Option<MachineId>,
+    reason: &'static str,
+}
+
+impl Rollout<'_, '_> {
+    /// The newest live replica of each slot.
+    fn slots(&self) -> BTreeMap<u32, u32> {
+        self.live().into_iter().map(|number| (self.replicas[&number].slot, number)).collect()
+    }
+
+    fn count_by_machine(&self, numbers: impl IntoIterator<Item = u32>) -> BTreeMap<MachineId, u32> {
+        let mut counts = BTreeMap::new();
+        numbers
+            .into_iter()
+            .for_each(|number| *counts.entry(self.replicas[&number].machine).or_default() += 1);
+        counts
+    }
+
+    fn is_alive(&self, machine: MachineId) -> bool {
+        self.context.cluster.machines().contains_key(&machine)
+    }
+
+    /// Stops surplus replicas and creates the next new ones. Returns whether all run the target version.
+    pub(super) fn fill_and_replace(&mut self) -> bool {
+        let may_roll = self.may_roll();
+        let is_global = self.target().spec.global;
+        let missing = if is_global { self.resize_global(may_roll) } else { self.resize() };
+        let mut slots = self.slots();
+        let free = (1..).filter(|slot| !slots.contains_key(slot));
+        let empty = |(only, slot)| Vacancy { slot, old: None, only, reason: "a replica is missing" };
+        let mut vacancies: Vec<Vacancy> = missing.into_iter().zip(free).map(empty).collect();
+        slots.retain(|_, number| !is_global || self.is_alive(self.replicas[number].machine));
+        let is_done = |it: Replica| it.version == self.record.target && it.phase >= Phase::Running;
+        let is_complete = vacancies.is_empty()
+            && self.record.waiting.is_none()
+            && slots.values().all(|number| is_done(self.replicas[number]));
+        for (&slot, &number) in &slots {
+            let only = is_global.then_some(self.replicas[&number].machine);
+            let reason = self.reason_to_replace(number, may_roll);
+            vacancies.extend(reason.map(|reason| Vacancy { slot, old: Some(number), only, reason }));
+        }
+        // Replicas that serve nobody are replaced first.
+        vacancies.sort_by_cached_key(|it| it.old.is_some_and(|old| self.observe(old).health.is_ready()));
+        if is_complete && vacancies.is_empty() && !self.record.is_deploying() {
+            self.rebalance(&slots);
+        }
+        for vacancy in vacancies {
+            if self.writes.is_full() {
+                break;
+            }
+            let Some(version) = self.version_for(vacancy, may_roll) else { continue };
+            match self.place(vacancy, version) {
+                Ok(replica) => self.create(replica, vacancy.reason),
+                Err(reason) => self.record.waiting = Some(Waiting::Placement(reason)),
+            }
+        }
+        is_complete
+    }
+
+    /// Stops the slots beyond the replica count. Returns one entry for each missing slot.
+    fn resize(&mut self) -> Vec<Option<MachineId>> {
+        // A rollback may return to a version that cannot have the current count.
+        let mut versions = self.record.stable.into_iter().chain([self.record.target]);
+        let has_one_writer = versions.any(|version| volumes::writes(&self.version(version).spec));
+        let wanted = self.record.replicas.min(if has_one_writer { 1 } else { u32::MAX }) as usize;
+        while self.slots().len() > wanted && !self.writes.is_full() {
+            let slots = self.slots();
+            let counts = self.count_by_machine(slots.values().copied());
+            let ready = self.live().into_iter().filter(|number| self.serves(*number));
+            let ready: BTreeSet<u32> = ready.map(|number| self.replicas[&number].slot).collect();
+            let surplus = slots
+                .iter()
+                .map(|(slot, number)| (!ready.contains(slot), counts[&self.replicas[number].machine], *slot));
+            let (.., slot) = surplus.max().expect("there are more slots than wanted");
+            for number in self.live() {
+                if self.replicas[&number].slot == slot {
+                    self.stop(number, "the service was scaled down");
+                }
+            }
+        }
+        vec![None; wanted.saturating_sub(self.slots().len())]
+    }
+
+    fn serves(&self, number: u32) -> bool {
+        self.replicas[&number].phase == Phase::Running && self.observe(number).health.is_ready()
+    }
+
+    /// Stops the replicas on ineligible machines. Returns the eligible machines without one.
+    fn resize_global(&mut self, may_roll: bool) -> Vec<Option<MachineId>> {
+        let target = &self.target().spec.placement.constraints;
+        for number in self.live() {
+            let Replica { machine, version, .. } = self.replicas[&number];
+            // A machine that may only be partitioned keeps its replica until that is outdated.
+            let is_unwanted = match self.is_alive(machine) {
+                true => may_roll && self.context.machines.check(machine, target).is_err(),
+                false => (self.context.is_lost)(machine) && version != self.record.target,
+            };
+            if is_unwanted {
+                self.stop(number, "its machine is no longer eligible");
+            }
+        }
+        let (machines, present) = (&self.context.machines, self.count_by_machine(self.live()));
+        let checked = machines.ids().into_iter().filter(|id| !present.contains_key(id)).map(|id| {
+            machines.check(id, target)?;
+            machines.is_open(id).then_some(Some(id)).ok_or(Unfit::Closed)
+        });
+        let (missing, unfit): (Vec<_>, Vec<_>) = checked.partition(Result::is_ok);
+        if present.is_empty() && missing.is_empty() {
+            let nearest = unfit.into_iter().filter_map(Result::err).max().unwrap_or(Unfit::Unsupported);
+            self.record.waiting = Some(Waiting::Placement(nearest.to_string()));
+        }
+        missing.into_iter().flatten().collect()
+    }
+
+    /// The reason why a replica cannot stay on its machine.
+    pub(super) fn displacement(&self, replica: &Replica) -> Option<&'static str> {
+        let (spec, machine) = (&self.version(replica.version).spec, replica.machine);
+        if spec.global || replica.phase == Phase::Completed {
+            return None;
+        }
+        if !spec.volumes.is_empty() {
+            let pin = |volume| self.catalog.volumes.get(&volumes::id(&self.record.stack, volume));
+            let is_here =
+                spec.volumes.iter().all(|volume| pin(volume).is_some_and(|pin| pin.machine == machine));
+            return (!is_here).then_some("its volumes were unpinned");
+        }
+        if !self.is_alive(machine) {
+            (self.context.is_lost)(machine).then_some("its machine is down")
+        } else if self.context.cluster.is_draining(machine) {
+            Some("its machine is draining")
+        } else if replica.phase < Phase::Running && self.context.cluster.degradation(machine).is_some() {
+            Some("its machine is degraded")
+        } else {
+            let check = self.context.machines.check(machine, &spec.placement.constraints);
+            check.is_err().then_some("its machine is no longer eligible")
+        }
+    }
+
+    fn reason_to_replace(&mut self, number: u32, may_roll: bool) -> Option<&'static str> {
+        let replica = self.replicas[&number];
+        let spec = &self.version(replica.version).spec;
+        let displacement = self.displacement(&replica);
+        if !spec.global && displacement.is_none() && !self.is_alive(replica.machine) {
+            let group = Group::of(self.catalog, self.name, &self.stored.stack, spec);
+            if let Err(reason) = group.machine(self.context.cluster, self.name) {
+                self.record.waiting = Some(Waiting::Placement(reason));
+            }
+        }
+        if replica.phase < Phase::Running && self.predecessor(number).is_some() {
+            return None;
+        }
+        if displacement.is_some() {
+            return displacement;
+        }
+        if replica.version != self.record.target && may_roll {
+            return Some("its version is outdated");
+        }
+        let may_retry = match &spec.workload {
+            Workload::Container(it) => {
+                it.restart.condition != RestartCondition::Never && it.restart.max_attempts.is_none()
+            }
+            Workload::Unit(_) => true,
+        };
+        let is_movable = may_retry && !spec.job && !spec.global && spec.volumes.is_empty();
+        if !is_movable || !self.is_trusted(replica.version) {
+            return None;
+        }
+        self.fault(number)?;
+        self.context.memory.back_off(self.name, replica.version, replica.machine, self.context.now);
+        Some("it keeps failing on its machine")
+    }
+
+    /// The version for a vacancy; `None` if it must wait for its turn.
+    fn version_for(&mut self, vacancy: Vacancy, may_roll: bool) -> Option<u32> {
+        let (policy, target, stable) = (self.policy(), self.record.target, self.record.stable);
+        let version = if may_roll { target } else { stable? };
+        let old = vacancy.old.map(|number| self.replicas[&number]);
+        let peers = || {
+            self.replicas.iter().filter(|(number, it)| {
+                it.version == version && it.phase != Phase::Stopping && Some(**number) != vacancy.old
+            })
+        };
+        // A crash loop of a trusted version must not block drains. Any other failure halts the rollout.
+        let is_written_off = |number| self.is_trusted(version) && self.fault(number).is_some();
+        let in_flight = peers().filter(|(number, it)| {
+            it.phase < Phase::Running && !(self.context.is_lost)(it.machine) && !is_written_off(**number)
+        });
+        let in_flight = in_flight.count();
+        let is_proven = stable.is_none_or(|stable| stable == version)
+            || peers().any(|(_, it)| it.phase >= Phase::Running);
+        let is_resolving = self.is_unresolved(version) && in_flight > 0;
+        let is_turn = !is_resolving && (policy.parallelism == 0 || in_flight < policy.parallelism as usize);
+        match old {
+            Some(old) if !(self.context.is_lost)(old.machine) => {
+                let replaced_at = self.context.memory.replaced_at.get(self.name).copied();
+                let is_due = replaced_at.is_none_or(|at| self.context.has_elapsed(at, policy.delay_ms));
+                (is_turn && is_due).then_some(version)
+            }
+            _ if is_turn || (is_proven && !is_resolving) => Some(version),
+            // Failover waits for nothing, but must not spread a version that is still on trial.
+            Some(_) => stable,
+            None => None,
+        }
+    }
+
+    fn is_unresolved(&self, version: u32) -> bool {
+        let version = self.version(version);
+        version.image.is_none() && template::image(&version.spec).is_some()
+    }
+
+    /// Chooses the machine and the order of a replacement. The error is for users.
+    fn place(&self, vacancy: Vacancy, version: u32) -> Result<Replica, String> {
+        let spec = &self.version(version).spec;
+        let old = vacancy.old.map(|number| self.replicas[&number]);
+        let old_spec = old.map(|old| &self.version(old.version).spec);
+        let group = Group::of(self.catalog, self.name, &self.stored.stack, spec);
+        let pin = if spec.global { None } else { group.machine(self.context.cluster, self.name)? };
+        let is_exclusive =
+            old_spec.into_iter().chain([spec]).any(|it| volumes::writes(it) || it.at_most_once || it.job);
+        let others = self.slots().into_values().filter(|number| Some(*number) != vacancy.old);
+        let siblings = self.count_by_machine(others);
+        let present = self.count_by_machine(self.replicas.keys().copied());
+        let avoided = self.context.memory.avoided(self.name, version, self.context.now);
+        let choose = |stop_first: bool| {
+            let request = Request {
+                placement: &spec.placement,
+                shared: if pin.is_some() { &[] } else { &group.constraints },
+                only: vacancy.only.or(pin),
+                siblings: &siblings,
+                present: &present,
+                home: old.map(|old| old.machine),
+                freed: old_spec.filter(|_| stop_first).map(|it| it.placement.reserve),
+                avoided: &avoided,
+            };
+            self.context.machines.choose(&request).map(|machine| (machine, stop_first))
+        };
+        let mut chosen = choose(is_exclusive || self.policy().stop_first);
+        // Without room for one more replica, and none about to be freed, the old one makes room.
+        if chosen.is_err() && self.replicas.len() == self.slots().len() {
+            chosen = choose(true);
+        }
+        let (machine, stop_first) = chosen.map_err(|unfit| match pin {
+            Some(pin) => format!("its volumes restrict it to machine {}, and {unfit}", pin.short()),
+            None => unfit.to_string(),
+        })?;
+        let is_quadlet = matches!(spec.workload, Workload::Unit(_)) && template::image(spec).is_some();
+        let must_prepare = stop_first || is_quadlet || self.is_unresolved(version);
+        let phase = if must_prepare { Phase::Preparing } else { Phase::Starting };
+        let must_run =
+            !spec.job && vacancy.old.is_some_and(|old| self.observe(old).health == Health::Healthy);
+        Ok(Replica { version, slot: vacancy.slot, machine, phase, stop_first, must_run })
+    }
+
+    /// Moves one replica if that improves the spread.
+    fn rebalance(&mut self, slots: &BTreeMap<u32, u32>) {
+        let spec = &self.target().spec;
+        let is_settled = self.replicas.len() == slots.len()
+            && slots.values().all(|number| self.observe(*number).health == Health::Healthy);
+        if !is_settled || spec.global || !spec.volumes.is_empty() {
+            return;
+        }
+        let (machines, spread) = (&self.context.machines, &spec.placement.spread);
+        let mut counts = self.count_by_machine(slots.values().copied());
+        let crowded = slots.iter().map(|(slot, number)| {
+            let machine = self.replicas[number].machine;
+            (machines.crowding(machine, spread, &counts), Reverse(*number), *slot, machine)
+        });
+        let Some((_, Reverse(old), slot, from)) = crowded.max().filter(|(crowding, ..)| crowding[0] > 1)
+        else {
+            return;
+        };
+        let vacancy =
+            Vacancy { slot, old: Some(old), only: None, reason: "the replicas are spread unevenly" };
+        let Ok(replica) = self.place(vacancy, self.record.target) else { return };
+        counts.entry(from).and_modify(|count| *count -= 1);
+        let is_better =
+            machines.crowding(replica.machine, spread, &counts) < machines.crowding(from, spread, &counts);
+        let since = self.context.memory.schedulable_since.get(&replica.machine).copied();
+        if is_better && since.is_some_and(|since| self.context.has_elapsed(since, REBALANCE_AFTER_MS)) {
+            self.create(replica, vacancy.reason);
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Services, volumes and secrets as the API reports them. Viewers can read all of this.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::name::Name;
+use super::network::PublishedPort;
+use super::observation::{Health, Observation};
+use super::records::{Cause, Failure, Phase, Replica, ServiceRecord, Version, Waiting, unit_name};
+use super::{template, volumes};
+use crate::cluster::Cluster;
+use crate::unit_name::UnitName;
+
+/// One service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceStatus {
+    /// Its cluster-wide name.
+    pub name: Name,
+    /// Its stack.
+    pub stack: Name,
+    /// A summary of the other fields.
+    pub state: State,
+    /// The version that it should run.
+    pub version: u32,
+    /// That version's image, as it was submitted.
+    pub image: Option<String>,
+    /// The number of replicas that it should have.
+    pub desired: u32,
+    /// The number of replicas that are healthy or have completed.
+    pub ready: u32,
+    /// Its published ports.
+    pub ports: Vec<PublishedPort>,
+    /// The reason why it makes no progress.
+    pub waiting: Option<Waiting>,
+    /// The failure of its last deployment.
+    pub failure: Option<Failure>,
+    /// Its replicas, oldest first.
+    pub replicas: Vec<ReplicaStatus>,
+    /// Its versions, oldest first.
+    pub history: Vec<VersionStatus>,
+}
+
+/// The overall state of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State {
+    /// All replicas are healthy.
+    Running,
+    /// All replicas have exited with status 0.
+    Completed,
+    /// It is scaled to zero.
+    Stopped,
+    /// Replicas are being started, replaced or stopped.
+    Updating,
+    /// Replicas of a failed version are being replaced.
+    RollingBack,
+    /// It needs a machine or a dependency.
+    Waiting,
+    /// A replica is not healthy.
+    Degraded,
+    /// Its deployment has failed and was not rolled back.
+    Failed,
+    /// It is being removed.
+    Removing,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// One replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    /// Its unit.
+    pub unit: UnitName,
+    /// Its machine's ID.
+    pub machine: String,
+    /// Its version.
+    pub version: u32,
+    /// The planner's progress with it.
+    pub phase: Phase,
+    /// Its machine's report.
+    pub health: Health,
+    /// The number of automatic restarts since its machine booted.
+    pub restarts: u32,
+}
+
+impl ReplicaStatus {
+    /// Whether it is healthy or has completed.
+    pub fn is_ready(&self) -> bool {
+        self.phase == Phase::Completed || (self.phase != Phase::Preparing && self.health.is_ready())
+    }
+
+    /// Its condition in a word or two.
+    pub fn summary(&self) -> &'static str {
+        match (self.phase, self.health) {
+            (Phase::Stopping, _) => "stopping",
+            (_, Health::Failed) => "failed",
+            (_, Health::Pulling) => "pulling its image",
+            (Phase::Preparing, _) => "preparing",
+            (Phase::Completed, _) | (_, Health::Exited) => "completed",
+            (Phase::Running, Health::Pending) => "unknown",
+            (_, Health::Pending | Health::Starting) => "starting",
+            (_, Health::Healthy) => "healthy",
+            (_, Health::Unhealthy) => "unhealthy",
+            (_, Health::Restarting) => "restarting",
+            (_, Health::Stopped) => "stopped",
+        }
+    }
+}
+
+/// One version in a service's history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionStatus {
+    /// Its number.
+    pub version: u32,
+    /// The command that created it.
+    pub cause: String,
+    /// Its image, with the digest once that is resolved.
+    pub image: Option<String>,
+}
+
+/// The warning that accompanies the rollback of a service with a writable volume.
+pub fn data_warning(service: &Name) -> String {
+    format!("the data in the volumes of {service} was not rolled back")
+}
+
+/// All services whose target version is readable.
+pub fn services(cluster: &Cluster) -> Vec<ServiceStatus> {
+    cluster.catalog().services.iter().filter_map(|(name, record)| service(cluster, name, record)).collect()
+}
+
+fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord) -> Option<ServiceStatus> {
+    let catalog = cluster.catalog();
+    let spec = &catalog.target(name)?.spec;
+    let counts = |it: &Replica| !spec.global || cluster.machines().contains_key(&it.machine);
+    let replicas = catalog.replicas_of(name).filter(|(_, it)| counts(it)).map(|(number, replica)| {
+        let (unit, Replica { version, phase, machine, .. }) = (unit_name(name, number), *replica);
+        let seen = Observation::of(cluster, &unit, machine);
+        let (health, restarts) = (seen.health, seen.restarts());
+        ReplicaStatus { unit, machine: machine.to_string(), version, phase, health, restarts }
+    });
+    let replicas: Vec<ReplicaStatus> = replicas.collect();
+    let machines: BTreeSet<&String> = replicas.iter().map(|it| &it.machine).collect();
+    let desired = if spec.global { machines.len() as u32 } else { record.replicas };
+    let state = match catalog.changed_secrets(name) {
+        Some(_) if !record.removing => State::Updating,
+        Some(_) | None => state(record, &replicas, desired),
+    };
+    Some(ServiceStatus {
+        name: name.clone(),
+        stack: record.stack.clone(),
+        state,
+        version: record.target,
+        image: template::image(spec).map(|(image, _)| image),
+        desired,
+        ready: replicas.iter().filter(|it| it.is_ready()).count() as u32,
+        ports: spec.network.ports.clone(),
+        waiting: record.waiting.clone(),
+        failure: record.failure.clone(),
+        replicas,
+        history: catalog.versions_of(name).map(version).collect(),
+    })
+}
+
+fn state(record: &ServiceRecord, replicas: &[ReplicaStatus], desired: u32) -> State {
+    let is_settled = |it: &ReplicaStatus| {
+        it.version == record.target && matches!(it.phase, Phase::Running | Phase::Completed)
+    };
+    let is_broken = |it: &ReplicaStatus| {
+        let is_down = matches!(it.health, Health::Failed | Health::Unhealthy | Health::Stopped);
+        let has_started = matches!(it.phase, Phase::Starting | Phase::Running);
+        it.version == record.target && has_started && (is_down || (it.restarts > 0 && !it.is_ready()))
+    };
+    let is_changing = replicas.len() != desired as usize || !replicas.iter().all(is_settled);
+    let is_busy = replicas.iter().any(|it| it.phase == Phase::Stopping);
+    if record.removing {
+        State::Removing
+    } else if record.is_deploying() && record.failure.is_some() {
+        State::Failed
+    } else if !record.is_deploying() && replicas.iter().any(is_broken) {
+        State::Degraded
+    } else if record.waiting.is_some() && !is_busy {
+        State::Waiting
+    } else if record
+        .failure
+        .as_ref()
+        .is_some_and(|failed| replicas.iter().any(|it| it.version == failed.version))
+    {
+        State::RollingBack
+    } else if is_changing || record.is_deploying() {
+        State::Updating
+    } else if !replicas.iter().all(ReplicaStatus::is_ready) {
+        State::Degraded
+    } else if replicas.is_empty() {
+        State::Stopped
+    } else if replicas.iter().any(|it| it.health == Health::Healthy) {
+        State::Running
+    } else {
+        State::Completed
+    }
+}
+
+fn version((number, version): (u32, &Version)) -> VersionStatus {
+    let cause = match version.cause {
+        Cause::Up => "up".to_owned(),
+        Cause::Pull => "new image".to_owned(),
+        Cause::Secret => "changed secret".to_owned(),
+        Cause::Rollback(to) => format!("rollback to {to}"),
+    };
+    let image = version.image.clone().or_else(|| template::image(&version.spec).map(|(image, _)| image));
+    VersionStatus { version: number, cause, image }
+}
+
+/// One volume, data directory or pinned unit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeStatus {
+    /// The ID that `fleetctl unpin` accepts.
+    pub name: String,
+    /// The stack that first used it.
+    pub stack: Option<Name>,
+    /// The ID of the machine that has the data.
+    pub machine: String,
+    /// Whether that machine is up.
+    pub available: bool,
+    /// Whether it is being deleted.
+    pub deleting: bool,
+    /// The services that use it.
+    pub users: Vec<String>,
+}
+
+/// All volumes.
+pub fn volumes(cluster: &Cluster) -> Vec<VolumeStatus> {
+    let all = cluster.catalog().volumes.iter().map(|(id, volume)| VolumeStatus {
+        name: id.clone(),
+        stack: volume.stack.clone(),
+        machine: volume.machine.to_string(),
+        available: cluster.machines().contains_key(&volume.machine),
+        deleting: volume.deleting,
+        users: volumes::users(cluster.catalog(), id).map(Name::to_string).collect(),
+    });
+    all.collect()
+}
+
+/// One secret, without its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretStatus {
+    /// Its name.
+    pub name: Name,
+    /// The time when it was set, in UTC.
+    pub updated: String,
+    /// The services and plain units that use it.
+    pub users: Vec<String>,
+}
+
+/// All secrets.
+pub fn secrets(cluster: &Cluster) -> Vec<SecretStatus> {
+    let catalog = cluster.catalog();
+    let all = catalog.secrets.iter().map(|(name, secret)| {
+        let is_user =
+            |service: &&Name| catalog.target(service).is_some_and(|it| it.secrets.contains_key(name));
+        let units = cluster.units().iter().filter(|(_, unit)| {
+            unit.requirements.as_ref().is_ok_and(|asks| asks.secrets.get(name.as_str()) == Some(&None))
+        });
+        let services = catalog.services.keys().filter(is_user).map(Name::to_string);
+        let users = services.chain(units.map(|(unit, _)| unit.to_string())).collect();
+        SecretStatus { name: name.clone(), updated: proa_base::utc::utc(secret.updated_unix_s), users }
+    });
+    all.collect()
+}

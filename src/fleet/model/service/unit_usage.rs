@@ -1,0 +1,125 @@
+//! The local data, ports and container names that a unit file uses, as far as its text shows them.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::from_unit::{OPTIONS, varies_by_instance};
+use crate::requirements::{Requirements, last_value};
+use crate::unit_file::UnitFile;
+use crate::unit_name::{UnitName, UnitType};
+
+/// Paths that every machine has, and that hold no application data.
+const SYSTEM_PATHS: [&str; 15] = [
+    "/bin",
+    "/dev",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/resolv.conf",
+    "/etc/ssl",
+    "/lib",
+    "/lib64",
+    "/proc",
+    "/run",
+    "/sys",
+    "/tmp",
+    "/usr",
+    "/var/run",
+    "%t",
+];
+
+#[derive(Default)]
+pub(super) struct Usage {
+    /// The volumes and directories that it can write to.
+    pub written: BTreeSet<String>,
+    /// Whether it binds a host port or has a fixed container name, so that a machine can run only one.
+    pub is_exclusive: bool,
+}
+
+impl Usage {
+    pub fn of(file: &UnitFile) -> Self {
+        let mut usage = Self::default();
+        for option in file.options() {
+            let value = option.value.as_str();
+            let mut words = value.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+            match (option.section.as_str(), option.name.as_str()) {
+                ("Container", "Volume") => usage.flag("-v", value),
+                ("Container", "Mount") => usage.flag("--mount", value),
+                ("Container", "PublishPort") => usage.flag("-p", value),
+                ("Container", "Network") => usage.flag("--network", value),
+                ("Container", "ContainerName") => usage.flag("--name", value),
+                ("Container", "PodmanArgs") => usage.flags(&words.collect::<Vec<_>>()),
+                ("Service", "StateDirectory") => {
+                    usage.written.extend(words.map(|it| format!("/var/lib/{it}")))
+                }
+                ("Service", "ExecStart" | "ExecStartPre") => {
+                    let is_engine = words.any(|word| word.ends_with("docker") || word.ends_with("podman"));
+                    if is_engine && words.any(|word| matches!(word, "run" | "create")) {
+                        usage.flags(&words.collect::<Vec<_>>());
+                    }
+                }
+                _ => {}
+            }
+        }
+        usage
+    }
+
+    fn flags(&mut self, words: &[&str]) {
+        for (index, word) in words.iter().enumerate() {
+            let (name, value) = word.split_once('=').unwrap_or((word, words.get(index + 1).unwrap_or(&"")));
+            self.flag(name, value.trim_matches(['"', '\'']));
+        }
+    }
+
+    fn flag(&mut self, name: &str, value: &str) {
+        let is_read_only = value
+            .split([':', ','])
+            .skip(1)
+            .any(|option| matches!(option.trim_end_matches("=true"), "ro" | "readonly"));
+        let source = match name {
+            "-v" | "--volume" => value.split_once(':').map(|(source, _)| source),
+            "--mount" => {
+                value.split(',').find_map(|it| it.strip_prefix("source=").or(it.strip_prefix("src=")))
+            }
+            _ => None,
+        };
+        let is_data =
+            |source: &&str| !SYSTEM_PATHS.iter().any(|system| Path::new(source).starts_with(system));
+        self.written.extend(source.filter(is_data).filter(|_| !is_read_only).map(str::to_owned));
+        self.is_exclusive |= match name {
+            "-p" | "--publish" => value.contains(':'),
+            "--net" | "--network" => value == "host",
+            "--name" => !varies_by_instance(value),
+            _ => false,
+        };
+    }
+}
+
+/// The warnings of `fleetctl start` and `load` about a plain unit.
+pub fn warnings(name: &UnitName, file: &UnitFile) -> Vec<String> {
+    let Ok(asks) = Requirements::of(name, file) else { return Vec::new() };
+    let ignored = OPTIONS.iter().filter(|option| last_value(file, option).is_some());
+    let mut warnings: Vec<String> = ignored
+        .map(|option| format!("Unit {name} has {option}=, which has an effect only with fleetctl up."))
+        .collect();
+    let can_move = !asks.pin && !asks.global && asks.machine_id.is_none();
+    if let Some(source) = Usage::of(file).written.first().filter(|_| can_move) {
+        warnings.push(format!(
+            "Unit {name} writes to the volume {source}, but can move to another machine without that data. To \
+             keep it with its data, add Pin=true to its [X-Fleet] section."
+        ));
+    }
+    warnings
+}
+
+/// The warning about a timer that may be scheduled apart from the unit that it starts.
+pub fn timer_warning(name: &UnitName, file: &UnitFile) -> Option<String> {
+    let is_unplaced = name.unit_type() == UnitType::Timer
+        && !name.is_template()
+        && Requirements::of(name, file)
+            .is_ok_and(|it| !it.global && it.machine_id.is_none() && it.machine_of.is_empty());
+    let service =
+        file.values("Timer", "Unit").last().map_or_else(|| format!("{}.service", name.stem()), str::to_owned);
+    is_unplaced.then(|| {
+        format!("the timer may be scheduled apart from its service; add MachineOf={service} to [X-Fleet]")
+    })
+}

@@ -1,0 +1,6 @@
+//! The service planner, with the real engine and agent planners and a simulated systemd.
+
+mod exhaustive;
+mod scenarios;
+mod simulation;
+mod submissions;
