@@ -23,7 +23,7 @@ mod print;
 mod role;
 mod session;
 mod snapshot;
-mod terminal;
+pub mod terminal;
 mod tls;
 mod txn;
 mod usage;

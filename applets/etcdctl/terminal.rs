@@ -34,12 +34,16 @@ impl Drop for Silent {
 
 /// Asks once.
 pub fn ask(prompt: &str) -> Result<String, Failure> {
-    let failed = |error| Failure::args(format!("failed to ask password: {error}"));
+    read_hidden(prompt).map_err(|error| Failure::args(format!("failed to ask password: {error}")))
+}
+
+/// Reads one line without echoing it.
+pub fn read_hidden(prompt: &str) -> std::io::Result<String> {
     print!("{prompt}");
-    std::io::stdout().flush().map_err(failed)?;
+    std::io::stdout().flush()?;
     let silent = Silent::begin();
     let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line).map_err(failed)?;
+    std::io::stdin().lock().read_line(&mut line)?;
     drop(silent);
     Ok(line.trim_end_matches(['\n', '\r']).to_owned())
 }

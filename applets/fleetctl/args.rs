@@ -8,8 +8,10 @@ use proa_base::flags;
 
 use super::compose::{Config, Verify};
 use super::old_flags;
+use super::services::args::{Down, History, ListServices, ListVolumes, Rollback, Scale, Unpin, Up};
+use super::services::secrets::{Login, Logout, Secret};
 
-/// Run and manage units on the cluster.
+/// Run and manage services and units on the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 pub struct Fleetctl {
     /// URL of fleetd: unix:///PATH, http://HOST:PORT or https://HOST:PORT (default
@@ -50,24 +52,42 @@ pub enum Command {
     Cordon(Cordon),
     /// See [`Destroy`].
     Destroy(Destroy),
+    /// See [`Down`].
+    Down(Down),
     /// See [`Drain`].
     Drain(Drain),
     /// See [`super::exec::Exec`].
     Exec(super::exec::Exec),
     /// See [`FdForward`].
     FdForward(FdForward),
+    /// See [`History`].
+    History(History),
     /// See [`Journal`].
     Journal(Journal),
     /// See [`ListMachines`].
     ListMachines(ListMachines),
+    /// See [`ListServices`].
+    ListServices(ListServices),
     /// See [`ListUnitFiles`].
     ListUnitFiles(ListUnitFiles),
     /// See [`ListUnits`].
     ListUnits(ListUnits),
+    /// See [`ListVolumes`].
+    ListVolumes(ListVolumes),
     /// See [`Load`].
     Load(Load),
+    /// See [`Login`].
+    Login(Login),
+    /// See [`Logout`].
+    Logout(Logout),
     /// See [`Restart`].
     Restart(Restart),
+    /// See [`Rollback`].
+    Rollback(Rollback),
+    /// See [`Scale`].
+    Scale(Scale),
+    /// See [`Secret`].
+    Secret(Secret),
     /// See [`Start`].
     Start(Start),
     /// See [`Status`].
@@ -80,6 +100,10 @@ pub enum Command {
     Uncordon(Uncordon),
     /// See [`Unload`].
     Unload(Unload),
+    /// See [`Unpin`].
+    Unpin(Unpin),
+    /// See [`Up`].
+    Up(Up),
     /// See [`Verify`].
     Verify(Verify),
     /// See [`Version`].
@@ -149,7 +173,7 @@ pub struct FdForward {
     pub socket: String,
 }
 
-/// Print a unit's log from the machine that runs it.
+/// Print the log of a unit, or of all replicas of a service or a stack.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "journal")]
 pub struct Journal {
@@ -162,7 +186,7 @@ pub struct Journal {
     /// output format: short, short-iso, short-precise, cat, json, verbose or with-unit (default short)
     #[argh(option, default = "String::from(\"short\")")]
     pub output: String,
-    /// unit whose journal to print
+    /// unit, service or stack whose journal to print
     #[argh(positional)]
     pub unit: String,
 }
@@ -213,7 +237,7 @@ pub struct ListUnits {
     /// omit the header line
     #[argh(switch)]
     pub no_legend: bool,
-    /// comma-separated columns: unit,machine,active,sub,load,hash
+    /// comma-separated columns: unit,machine,active,sub,load,hash,restarts
     #[argh(option)]
     pub fields: Option<String>,
     /// print a JSON array of objects with the selected fields
@@ -338,7 +362,13 @@ pub struct Unload {
 pub struct Version {}
 
 /// Flags without a value, of all commands.
-const SWITCHES: [&str; 14] = [
+const SWITCHES: [&str; 20] = [
+    "dry-run",
+    "pull",
+    "force-recreate",
+    "remove-orphans",
+    "volumes",
+    "replicas",
     "version",
     "full",
     "l",

@@ -7,6 +7,7 @@ use proa_fleet_model::{
     api::{Unit, UnitState},
     registry::DesiredState,
     requirements::Requirements,
+    service::unit_usage::warnings,
     unit_file::UnitFile,
     unit_name::UnitName,
     view::{Style, machine_legend},
@@ -134,6 +135,9 @@ async fn understand(
             hint: ", and there is no local file with that name",
         });
     };
+    if desired != DesiredState::Inactive {
+        warnings(&name, current).iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
+    }
     let is_global = is_global(&name, current);
     let differs = file.as_ref().is_some_and(|file| old.as_ref().is_none_or(|old| old.hash() != file.hash()));
     if differs && !is_new && !replace {

@@ -16,8 +16,8 @@ use super::{
 };
 
 /// A machine that a word stands for: as fleetd takes it, and as it is shown.
-struct Named {
-    id: String,
+pub struct Named {
+    pub id: String,
     legend: String,
 }
 
@@ -110,7 +110,7 @@ fn tell(unit: &Remaining) -> String {
 
 /// The machines that words stand for: `self` is that of the fleetd which is asked. A
 /// cordoned machine need not be alive.
-async fn named(remote: &Remote, words: &[String]) -> Result<Vec<Named>, Vec<Error>> {
+pub async fn named(remote: &Remote, words: &[String]) -> Result<Vec<Named>, Vec<Error>> {
     if words.is_empty() {
         return Err(vec![Error::NoMachines]);
     }

@@ -10,6 +10,7 @@ mod machines;
 mod names;
 mod old_flags;
 mod remote;
+mod services;
 mod show;
 mod units;
 
@@ -49,6 +50,9 @@ pub enum Error {
     /// A Compose project that is invalid or unsupported.
     #[error("{0}")]
     Compose(String),
+    /// A request about services or secrets that cannot be carried out.
+    #[error("{0}")]
+    Service(String),
     /// A unit that nobody has.
     #[error("Unit {unit} is not in the cluster{hint}")]
     Unknown {
@@ -188,6 +192,19 @@ fn usage() -> Usage {
         "fleetctl unload web.service",
         "fleetctl verify web.service",
         "fleetctl version",
+        "fleetctl up compose.yaml",
+        "fleetctl down shop",
+        "fleetctl scale shop-web=3",
+        "fleetctl rollback shop-web",
+        "fleetctl history shop-web",
+        "fleetctl list-services --replicas shop",
+        "fleetctl list-volumes",
+        "fleetctl unpin --to 4f1d7c02 shop-db",
+        "fleetctl secret set token token.txt",
+        "fleetctl secret list",
+        "fleetctl secret remove token",
+        "fleetctl login --username deploy registry.example.com",
+        "fleetctl logout registry.example.com",
     ])
 }
 
@@ -246,6 +263,20 @@ async fn run(remote: &Remote, command: &Command) -> Result<u8, Vec<Error>> {
         Command::Drain(args) => {
             let waiting = waiting(args.no_block, args.block_attempts);
             machines::drain(remote, &args.machines, &args.reason, waiting).await.map(done)
+        }
+        Command::Up(args) => services::up(remote, args).await,
+        Command::Down(args) => services::down(remote, args).await.map_err(alone),
+        Command::Scale(args) => services::scale(remote, args).await.map_err(alone),
+        Command::Rollback(args) => services::rollback(remote, args).await.map_err(alone),
+        Command::Unpin(args) => services::unpin(remote, args).await,
+        Command::History(args) => services::lists::history(remote, args).await.map_err(alone),
+        Command::ListServices(args) => services::lists::services(remote, args).await.map_err(alone),
+        Command::ListVolumes(args) => services::lists::volumes(remote, args).await.map_err(alone),
+        Command::Secret(args) => services::secrets::run(remote, args).await.map_err(alone),
+        Command::Login(args) => services::secrets::login(remote, args).await.map_err(alone),
+        Command::Logout(args) => services::secrets::logout(remote, args).await.map_err(alone),
+        Command::Journal(args) if services::journal::is_service(remote, &args.unit).await => {
+            services::journal::run(remote, args).await.map(done).map_err(alone)
         }
         Command::Journal(args) => show::journal(remote, args).await.map(done).map_err(alone),
         Command::Status(args) => show::status(remote, args).await.map_err(alone),

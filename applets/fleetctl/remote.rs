@@ -216,7 +216,17 @@ impl Remote {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        let answer = self.send(Method::GET, path, None).await?;
+        self.json(Method::GET, path, None).await
+    }
+
+    /// Sends a request and parses its response.
+    pub async fn json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Vec<u8>>,
+    ) -> Result<T, Error> {
+        let answer = self.send(method, path, body).await?;
         let body = self.accept(answer).await?;
         serde_json::from_slice(&body).map_err(|error| self.garbage(error.to_string()))
     }
@@ -227,7 +237,9 @@ impl Remote {
         path: &str,
         body: Option<Vec<u8>>,
     ) -> Result<Response<Incoming>, Error> {
-        let answer = client::send(&self.endpoint, method, path, body, &[OWN_CLIENT], self.timeout).await?;
+        // The timeout includes the upload, so each MiB of a stack's files extends it.
+        let timeout = self.timeout * (1 + body.as_ref().map_or(0, |body| body.len() >> 20) as u32);
+        let answer = client::send(&self.endpoint, method, path, body, &[OWN_CLIENT], timeout).await?;
         self.is_open.set(self.is_open.get() || answer.headers().contains_key(OPEN));
         Ok(answer)
     }

@@ -72,15 +72,19 @@ pub async fn cat(remote: &Remote, args: &Cat) -> Result<(), Error> {
 
 pub async fn journal(remote: &Remote, args: &Journal) -> Result<(), Error> {
     let name = units::name(&args.unit)?;
+    let query = journal_query(args, args.lines)?;
+    let answer = of_unit(name.as_str(), remote.text(name.as_str(), &query).await)?;
+    pour(answer).await
+}
+
+/// The resource of a unit that has this many recent lines.
+pub fn journal_query(args: &Journal, lines: u32) -> Result<String, Error> {
     let output: Output = args
         .output
         .parse()
         .map_err(|error: proa_fleet_daemon::journal::BadOutput| Error::Output(error.to_string()))?;
     let follow = u8::from(args.follow);
-    let query =
-        format!("journal?lines={}&follow={follow}&output={}", args.lines, encode(&output.to_string()));
-    let answer = of_unit(name.as_str(), remote.text(name.as_str(), &query).await)?;
-    pour(answer).await
+    Ok(format!("journal?lines={lines}&follow={follow}&output={}", encode(&output.to_string())))
 }
 
 /// The exit status is systemctl's: that of the first unit that is not active.

@@ -11,6 +11,7 @@ use proa_fleet_model::{
     glob::{BadGlob, Glob},
     quadlet::check_ending,
     remarks::remarks,
+    service::unit_usage::timer_warning,
     unit_file::UnitFile,
     unit_name::{BadUnitName, UnitName, with_default_type},
 };
@@ -152,6 +153,9 @@ fn parse(path: PathBuf, bytes: &[u8], unit: &UnitName) -> Result<UnitFile, Error
     check_ending(ending, unit, file.as_ref().ok()).map_err(|text| content(text.to_owned()))?;
     let file = file.map_err(|error| content(error.to_string()))?;
     check_file(unit, &file).map_err(|error| content(error.message))?;
+    if let Some(warning) = timer_warning(unit, &file) {
+        eprintln!("WARNING: {}", text::printable(&format!("{}: {warning}", path.display())));
+    }
     Ok(file)
 }
 

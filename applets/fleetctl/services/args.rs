@@ -1,0 +1,154 @@
+//! The command lines of the service commands.
+
+use std::time::Duration;
+
+use argh::{ArgsInfo, FromArgs};
+
+fn duration(text: &str) -> Result<Duration, String> {
+    proa_base::duration::parse(text).map_err(|error| error.to_string())
+}
+
+/// Deploy a Compose project or a unit file as services, with a rolling update.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "up")]
+pub struct Up {
+    /// a Compose file; repeat to merge several
+    #[argh(option, short = 'f')]
+    pub file: Vec<String>,
+    /// project name (default: the file's name key, or its directory's name)
+    #[argh(option, short = 'p')]
+    pub project_name: Option<String>,
+    /// profile to activate; can be repeated
+    #[argh(option)]
+    pub profile: Vec<String>,
+    /// file of variables to read instead of .env; can be repeated
+    #[argh(option)]
+    pub env_file: Vec<String>,
+    /// print the generated units and the changes, without deploying
+    #[argh(switch)]
+    pub dry_run: bool,
+    /// resolve image tags again, and update the services whose image has changed
+    #[argh(switch)]
+    pub pull: bool,
+    /// replace the replicas of unchanged services too
+    #[argh(switch)]
+    pub force_recreate: bool,
+    /// remove the project's services that are no longer in the file
+    #[argh(switch)]
+    pub remove_orphans: bool,
+    /// do not wait for the deployment
+    #[argh(switch, short = 'd')]
+    pub no_block: bool,
+    /// maximum time to wait, such as 10m; the deployment continues afterwards
+    #[argh(option, from_str_fn(duration))]
+    pub timeout: Option<Duration>,
+    /// the Compose files to merge, a directory, or one .service or .container file (default: compose.yaml and
+    /// compose.override.yaml)
+    #[argh(positional)]
+    pub files: Vec<String>,
+}
+
+/// Stop and remove a stack or a service. Its volumes are kept.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "down")]
+pub struct Down {
+    /// a Compose file; repeat to merge several
+    #[argh(option, short = 'f')]
+    pub file: Vec<String>,
+    /// project name (default: the file's name key, or its directory's name)
+    #[argh(option, short = 'p')]
+    pub project_name: Option<String>,
+    /// file of variables to read instead of .env; can be repeated
+    #[argh(option)]
+    pub env_file: Vec<String>,
+    /// also delete the data in its named volumes and relative data directories
+    #[argh(switch, short = 'v')]
+    pub volumes: bool,
+    /// do not wait until the replicas have stopped
+    #[argh(switch)]
+    pub no_block: bool,
+    /// name of a stack or a service, or the file that deployed it (default: compose.yaml)
+    #[argh(positional, arg_name = "name|file")]
+    pub target: Option<String>,
+}
+
+/// Set the replica counts of services.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "scale")]
+pub struct Scale {
+    /// do not wait for the replicas
+    #[argh(switch)]
+    pub no_block: bool,
+    /// services and their counts
+    #[argh(positional, arg_name = "service=count")]
+    pub counts: Vec<String>,
+}
+
+/// Return a service to its previous version, or cancel its update. Data in volumes is not rolled back.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "rollback")]
+pub struct Rollback {
+    /// version to deploy, from fleetctl history
+    #[argh(option, arg_name = "version")]
+    pub to: Option<u32>,
+    /// do not wait for the deployment
+    #[argh(switch)]
+    pub no_block: bool,
+    /// service to roll back
+    #[argh(positional)]
+    pub service: String,
+}
+
+/// List the versions of a service.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "history")]
+pub struct History {
+    /// print a JSON array
+    #[argh(switch)]
+    pub json: bool,
+    /// service whose versions to list
+    #[argh(positional)]
+    pub service: String,
+}
+
+/// List the services with their states and restart counts.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "list-services")]
+pub struct ListServices {
+    /// list each replica
+    #[argh(switch)]
+    pub replicas: bool,
+    /// omit the header line
+    #[argh(switch)]
+    pub no_legend: bool,
+    /// print a JSON array
+    #[argh(switch)]
+    pub json: bool,
+    /// stack or service to list (default: all)
+    #[argh(positional)]
+    pub name: Option<String>,
+}
+
+/// List the volumes and the machines that have their data.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "list-volumes")]
+pub struct ListVolumes {
+    /// omit the header line
+    #[argh(switch)]
+    pub no_legend: bool,
+    /// print a JSON array
+    #[argh(switch)]
+    pub json: bool,
+}
+
+/// Let a service or a pinned unit start on another machine. Its data is not copied.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "unpin")]
+pub struct Unpin {
+    /// machine to pin it to instead, such as one to which you have restored the data
+    #[argh(option, arg_name = "machine")]
+    pub to: Option<String>,
+    /// service, unit or volume
+    #[argh(positional)]
+    pub name: String,
+}

@@ -1,0 +1,139 @@
+//! The tables of services, replicas, versions and volumes.
+
+use std::net::SocketAddr;
+
+use http::Method;
+use proa_base::text::printable;
+use proa_fleet_model::{
+    service::{
+        network::{Protocol, PublishedPort},
+        status::{ServiceStatus, VolumeStatus},
+    },
+    view::{Style, align, machine_legend},
+};
+use serde::Serialize;
+
+use super::{
+    Error, Remote,
+    args::{History, ListServices, ListVolumes},
+    message, request, statuses,
+};
+
+/// Ports that are listed before the rest is counted.
+const MAX_PORTS: usize = 6;
+
+/// The output flags of a list.
+#[derive(Clone, Copy)]
+pub struct Format {
+    pub json: bool,
+    pub no_legend: bool,
+}
+
+pub fn print<T: Serialize, const N: usize>(
+    format: Format,
+    header: [&str; N],
+    rows: &[T],
+    cells: impl Fn(&T) -> [String; N],
+) {
+    if format.json {
+        return println!("{}", printable(&serde_json::to_string(rows).expect("rows have only string keys")));
+    }
+    let header = (!format.no_legend).then(|| header.map(str::to_owned));
+    let filled =
+        |line: [String; N]| line.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).to_vec();
+    print!("{}", align(&header.into_iter().chain(rows.iter().map(cells)).map(filled).collect::<Vec<_>>()));
+}
+
+pub fn machine(id: &str) -> String {
+    printable(&machine_legend(id, &[], Style::default())).into_owned()
+}
+
+pub fn ports(service: &ServiceStatus) -> String {
+    let text = |port: &PublishedPort| {
+        let from = port
+            .address
+            .map_or(port.published.to_string(), |it| SocketAddr::new(it, port.published).to_string());
+        format!("{from}->{}{}", port.target, if port.protocol == Protocol::Udp { "/udp" } else { "" })
+    };
+    let rest = (service.ports.len() > MAX_PORTS).then(|| format!("+{}", service.ports.len() - MAX_PORTS));
+    service.ports.iter().take(MAX_PORTS).map(text).chain(rest).collect::<Vec<_>>().join(",")
+}
+
+/// Runs `fleetctl list-services`.
+pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error> {
+    let (format, services) = (
+        Format { json: args.json, no_legend: args.no_legend },
+        statuses(remote, args.name.as_deref()).await?,
+    );
+    if let Some(name) = args.name.as_ref().filter(|_| services.is_empty()) {
+        return Err(message(format!("no stack or service is named {name}")));
+    }
+    if args.replicas {
+        let replicas: Vec<_> = services.iter().flat_map(|service| &service.replicas).collect();
+        print(format, ["UNIT", "MACHINE", "VERSION", "STATE", "RESTARTS"], &replicas, |it| {
+            [
+                it.unit.to_string(),
+                machine(&it.machine),
+                it.version.to_string(),
+                it.summary().into(),
+                it.restarts.to_string(),
+            ]
+        });
+        return Ok(0);
+    }
+    print(format, ["SERVICE", "READY", "VERSION", "RESTARTS", "IMAGE", "PORTS", "STATE"], &services, |it| {
+        let failure =
+            || it.failure.as_ref().map(|it| format!(" (version {} failed: {})", it.version, it.reason));
+        let reason = it.waiting.as_ref().map(|reason| format!(" ({reason})")).or_else(failure);
+        [
+            it.name.to_string(),
+            format!("{}/{}", it.ready, it.desired),
+            it.version.to_string(),
+            it.replicas.iter().map(|replica| u64::from(replica.restarts)).sum::<u64>().to_string(),
+            it.image.clone().unwrap_or_default(),
+            ports(it),
+            format!("{}{}", it.state, reason.unwrap_or_default()),
+        ]
+    });
+    Ok(0)
+}
+
+/// Runs `fleetctl history`.
+pub async fn history(remote: &Remote, args: &History) -> Result<u8, Error> {
+    let services = statuses(remote, Some(&args.service)).await?;
+    let unknown = || message(format!("service {} does not exist; see fleetctl list-services", args.service));
+    let service = services.iter().find(|it| it.name.as_str() == args.service).ok_or_else(unknown)?;
+    print(
+        Format { json: args.json, no_legend: false },
+        ["VERSION", "STATE", "CAUSE", "IMAGE"],
+        &service.history,
+        |it| {
+            let state = match &service.failure {
+                Some(failure) if failure.version == it.version => "failed",
+                _ if service.version == it.version => "current",
+                _ => "",
+            };
+            [it.version.to_string(), state.to_owned(), it.cause.clone(), it.image.clone().unwrap_or_default()]
+        },
+    );
+    Ok(0)
+}
+
+/// Runs `fleetctl list-volumes`.
+pub async fn volumes(remote: &Remote, args: &ListVolumes) -> Result<u8, Error> {
+    let volumes: Vec<VolumeStatus> = request(remote, Method::GET, "volumes", None).await?;
+    print(
+        Format { json: args.json, no_legend: args.no_legend },
+        ["VOLUME", "MACHINE", "STATE", "SERVICES"],
+        &volumes,
+        |it| {
+            let state = match (it.deleting, it.available) {
+                (true, _) => "deleting",
+                (false, true) => "available",
+                (false, false) => "machine-down",
+            };
+            [it.name.clone(), machine(&it.machine), state.to_owned(), it.users.join(",")]
+        },
+    );
+    Ok(0)
+}

@@ -1,0 +1,235 @@
+//! The commands that deploy and change services.
+
+pub mod args;
+pub mod journal;
+pub mod lists;
+mod progress;
+pub mod secrets;
+
+use std::{io, time::Duration};
+
+use http::{Method, StatusCode};
+use proa_base::{percent::component as encode, text::printable, text::printable_lines};
+use proa_fleet_model::service::{
+    from_unit,
+    name::Name,
+    spec::Stack,
+    status::{ServiceStatus, State, VolumeStatus},
+    submit::{self, MAX_SUBMISSION_BYTES, Options, Report, Submission},
+};
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::{
+    Error,
+    change::LOOK,
+    compose::{self, Loaded, Selection},
+    machines,
+    remote::{self, Remote},
+    units,
+};
+use args::{Down, Rollback, Scale, Unpin, Up};
+
+fn message(text: impl ToString) -> Error {
+    Error::Service(text.to_string())
+}
+
+/// Sends a request below `/fleet/v1/`.
+async fn request<T: DeserializeOwned>(
+    remote: &Remote,
+    method: Method,
+    path: &str,
+    body: Option<Vec<u8>>,
+) -> Result<T, Error> {
+    remote.json(method, &format!("/fleet/v1/{path}"), body).await.map_err(|error| match error {
+        remote::Error::Refused { status: StatusCode::NOT_FOUND, message: text }
+            if text.starts_with("no such path") =>
+        {
+            message("this fleetd does not support services; update its machine, or use another endpoint")
+        }
+        other => other.into(),
+    })
+}
+
+/// Sends a request that changes services, and prints its report.
+async fn change(remote: &Remote, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Report, Error> {
+    let report: Report = request(remote, method, path, body).await?;
+    for change in report.changes.iter().filter(|change| !change.unit.is_empty()) {
+        println!("# {}@.service\n{}", change.service, printable_lines(&change.unit));
+    }
+    report.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
+    report.changes.iter().for_each(|change| println!("{}: {}", change.service, printable(&change.summary)));
+    Ok(report)
+}
+
+/// The services of a stack, the service of that name, or all.
+async fn statuses(remote: &Remote, name: Option<&str>) -> Result<Vec<ServiceStatus>, Error> {
+    let query = name.map(|name| format!("?name={}", encode(name))).unwrap_or_default();
+    request(remote, Method::GET, &format!("services{query}"), None).await
+}
+
+fn is_unit_file(argument: &str) -> bool {
+    let suffix = argument.rsplit_once('.').map_or("", |(_, suffix)| suffix);
+    suffix == "container" || proa_fleet_model::unit_name::UnitType::from_suffix(suffix).is_some()
+}
+
+fn load(args: &Up) -> Result<Loaded, Vec<Error>> {
+    let files = [&args.file[..], &args.files].concat();
+    if let Some(file) = files.iter().find(|file| is_unit_file(file)) {
+        if files.len() > 1
+            || args.project_name.is_some()
+            || !args.profile.is_empty()
+            || !args.env_file.is_empty()
+        {
+            return Err(vec![message(format!(
+                "{file} cannot be combined with other files or Compose options"
+            ))]);
+        }
+        return Ok(Loaded { stack: load_unit(file).map_err(|error| vec![error])?, inactive: Vec::new() });
+    }
+    let (project, profiles, env_files) =
+        (args.project_name.clone(), args.profile.clone(), args.env_file.clone());
+    compose::stack(&Selection { files, project, profiles, env_files })
+        .map_err(|text| text.lines().map(message).collect())
+}
+
+fn load_unit(path: &str) -> Result<Stack, Error> {
+    let name = units::name(path)?;
+    let missing = || units::Error::File { path: path.into(), source: io::ErrorKind::NotFound.into() };
+    let file = units::on_disk(path, &name)?.ok_or_else(missing)?.file;
+    if file.options().iter().any(|option| option.name == "Environment") {
+        eprintln!(
+            "WARNING: {}: viewers can read Environment= in a unit file; use Secret= for credentials",
+            printable(path)
+        );
+    }
+    from_unit::stack(&name, &file).map_err(|text| message(format!("{path}: {text}")))
+}
+
+/// Runs `fleetctl up`.
+pub async fn up(remote: &Remote, args: &Up) -> Result<u8, Vec<Error>> {
+    let Loaded { stack, inactive } = load(args)?;
+    let Up { dry_run, pull, force_recreate, remove_orphans, .. } = *args;
+    let options = Options { dry_run, pull, force_recreate, remove_orphans, inactive };
+    deploy(remote, &Submission { stack, options }, args).await.map_err(|error| vec![error])
+}
+
+async fn deploy(remote: &Remote, submission: &Submission, args: &Up) -> Result<u8, Error> {
+    let name = &submission.stack.name;
+    submit::validate(&submission.stack).map_err(|error| message(error.message))?;
+    let body = serde_json::to_vec(submission).expect("a submission has only string keys");
+    if body.len() > MAX_SUBMISSION_BYTES {
+        return Err(message(format!(
+            "the stack {name} is larger than {} MiB with its encoded files; put large files into an image",
+            MAX_SUBMISSION_BYTES >> 20
+        )));
+    }
+    let report = change(remote, Method::PUT, &format!("stacks/{name}"), Some(body)).await?;
+    if args.dry_run || args.no_block {
+        return Ok(0);
+    }
+    progress::wait(remote, Some(name.as_str()), &report, args.timeout).await
+}
+
+/// Runs `fleetctl scale`.
+pub async fn scale(remote: &Remote, args: &Scale) -> Result<u8, Error> {
+    let usage = "expected SERVICE=COUNT, such as shop-web=3";
+    let parse = |word: &String| {
+        let pair = word
+            .split_once('=')
+            .and_then(|(name, count)| name.parse::<Name>().ok().zip(count.parse::<u32>().ok()));
+        pair.ok_or_else(|| message(format!("invalid argument {word:?}: {usage}")))
+    };
+    let counts = args.counts.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let mut report = Report::default();
+    for (name, count) in &counts {
+        let path = format!("services/{name}/scale?replicas={count}");
+        report.changes.extend(change(remote, Method::POST, &path, None).await?.changes);
+    }
+    match counts.as_slice() {
+        [] => Err(message(format!("no service specified: {usage}"))),
+        _ if args.no_block => Ok(0),
+        [(name, _)] => progress::wait(remote, Some(name.as_str()), &report, None).await,
+        _ => progress::wait(remote, None, &report, None).await,
+    }
+}
+
+/// Runs `fleetctl rollback`.
+pub async fn rollback(remote: &Remote, args: &Rollback) -> Result<u8, Error> {
+    let query = args.to.map(|version| format!("?to={version}")).unwrap_or_default();
+    let path = format!("services/{}/rollback{query}", encode(&args.service));
+    let report = change(remote, Method::POST, &path, None).await?;
+    if args.no_block { Ok(0) } else { progress::wait(remote, Some(&args.service), &report, None).await }
+}
+
+/// Runs `fleetctl unpin`.
+pub async fn unpin(remote: &Remote, args: &Unpin) -> Result<u8, Vec<Error>> {
+    let query = match &args.to {
+        Some(_) => format!("?to={}", encode(&machines::named(remote, args.to.as_slice()).await?[0].id)),
+        None => String::new(),
+    };
+    let path = format!("volumes/{}/unpin{query}", encode(&args.name));
+    change(remote, Method::POST, &path, None).await.map_err(|error| vec![error])?;
+    println!("Unpinned {}", printable(&args.name));
+    Ok(0)
+}
+
+/// A bare word is a name even if a directory has it too, so that `down db` never removes another project.
+fn name_to_remove(args: &Down) -> Result<Name, Error> {
+    let mut files = args.file.clone();
+    match args.target.as_deref() {
+        Some(file) if is_unit_file(file) && units::name(file)?.instance().is_none() => {
+            return units::name(file)?.prefix().parse().map_err(message);
+        }
+        Some(word) => match word.parse::<Name>() {
+            Ok(name) if !compose::is_compose(word) || std::path::Path::new(word).is_dir() => {
+                let is_alone = files.is_empty() && args.project_name.is_none();
+                return is_alone
+                    .then_some(name)
+                    .ok_or_else(|| message("specify either a name or a project, not both"));
+            }
+            Ok(_) | Err(_) => files.push(word.to_owned()),
+        },
+        None => {}
+    }
+    let (project, env_files) = (args.project_name.clone(), args.env_file.clone());
+    compose::project_name(&Selection { files, project, env_files, ..Selection::default() }).map_err(message)
+}
+
+/// Runs `fleetctl down`.
+pub async fn down(remote: &Remote, args: &Down) -> Result<u8, Error> {
+    /// Deleting a volume takes seconds, unless a container that is not a replica still uses it.
+    const VOLUME_TIMEOUT: Duration = Duration::from_secs(300);
+    let name = name_to_remove(args)?;
+    change(remote, Method::DELETE, &format!("stacks/{name}?volumes={}", args.volumes), None).await?;
+    if args.no_block {
+        return Ok(0);
+    }
+    let mut stack = name.clone();
+    while let Some(service) =
+        statuses(remote, Some(name.as_str())).await?.into_iter().find(|it| it.state == State::Removing)
+    {
+        stack = service.stack;
+        sleep(LOOK).await;
+    }
+    let started = std::time::Instant::now();
+    let kept = loop {
+        let mut volumes: Vec<VolumeStatus> = request(remote, Method::GET, "volumes", None).await?;
+        volumes.retain(|volume| volume.stack.as_ref() == Some(&stack) && volume.users.is_empty());
+        if !volumes.iter().any(|it| it.deleting && it.available) || started.elapsed() > VOLUME_TIMEOUT {
+            break volumes;
+        }
+        sleep(LOOK).await;
+    };
+    for volume in &kept {
+        let (name, machine) = (printable(&volume.name), lists::machine(&volume.machine));
+        match volume.deleting {
+            true => {
+                eprintln!("Volume {name} is not deleted yet; machine {machine} deletes it as soon as it can")
+            }
+            false => println!("Kept volume {name} on machine {machine}"),
+        }
+    }
+    println!("Removed {name}");
+    Ok(kept.iter().any(|volume| volume.deleting).into())
+}

@@ -1,0 +1,156 @@
+//! Waits for a deployment and prints its progress. The deployment does not depend on this.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use http_body_util::BodyExt;
+use proa_base::text::{printable, printable_lines};
+use proa_fleet_model::service::{
+    records::{Failure, Phase, Waiting},
+    status::{ServiceStatus, State, data_warning},
+    submit::{Change, Report},
+};
+use tokio::time::{sleep, timeout};
+
+use super::{Error, Remote, lists, message, statuses};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for which the API may fail, or every remaining service may be stuck. It covers a failover.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const LOG_LINES: u32 = 20;
+const LOG_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Waits for the services in `report`, which are all in `scope`. Returns the exit status.
+pub async fn wait(
+    remote: &Remote,
+    scope: Option<&str>,
+    report: &Report,
+    limit: Option<Duration>,
+) -> Result<u8, Error> {
+    let (started, mut last_progress) = (Instant::now(), Instant::now());
+    let mut printed = BTreeMap::new();
+    let services = loop {
+        let is_late =
+            last_progress.elapsed() > STALL_TIMEOUT || limit.is_some_and(|it| started.elapsed() > it);
+        match statuses(remote, scope).await {
+            Ok(mut services) => {
+                services.retain(|service| report.changes.iter().any(|change| change.service == service.name));
+                services.iter().for_each(|service| print_changes(service, &mut printed));
+                let is_moving = |it: &ServiceStatus| {
+                    matches!(it.state, State::Updating | State::RollingBack | State::Removing)
+                };
+                let is_stuck = |it: &ServiceStatus| matches!(it.state, State::Waiting | State::Degraded);
+                if services.iter().any(is_moving) {
+                    last_progress = Instant::now();
+                }
+                if is_late || !services.iter().any(|it| is_moving(it) || is_stuck(it)) {
+                    break services;
+                }
+            }
+            Err(error) if is_late => {
+                return Err(message(format!("{error}; the deployment continues in the cluster")));
+            }
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let mut has_failed = false;
+    for change in &report.changes {
+        let service = services.iter().find(|service| service.name == change.service);
+        if let Some(failure) = service.and_then(|service| service.failure.as_ref()) {
+            print_log(remote, failure).await;
+        }
+        match verdict(change, service) {
+            Ok(text) => println!("{}: {}", change.service, printable(&text)),
+            Err(text) => {
+                eprintln!("{}: {}", change.service, printable(&text));
+                has_failed = true;
+            }
+        }
+    }
+    Ok(has_failed.into())
+}
+
+/// `printed` holds the last line about each replica and service.
+fn print_changes(service: &ServiceStatus, printed: &mut BTreeMap<String, String>) {
+    for replica in &service.replicas {
+        let line = format!(
+            "{} on {} (version {})",
+            replica.summary(),
+            lists::machine(&replica.machine),
+            replica.version
+        );
+        let is_untouched = matches!(replica.phase, Phase::Running | Phase::Completed) && replica.is_ready();
+        if printed.insert(replica.unit.to_string(), line.clone()).map_or(!is_untouched, |last| last != line) {
+            println!("  {}: {line}", replica.unit.stem());
+        }
+    }
+    let line = match (&service.waiting, service.state) {
+        (_, State::RollingBack) => format!("rolling back to version {}", service.version),
+        (Some(Waiting::Dependency(name)), _) => format!("waiting for {name}"),
+        (Some(reason), State::Waiting) => format!("waiting: {reason}"),
+        _ => return,
+    };
+    if printed.insert(service.name.to_string(), line.clone()).as_ref() != Some(&line) {
+        println!("  {}: {}", service.name, printable(&line));
+    }
+}
+
+fn verdict(change: &Change, service: Option<&ServiceStatus>) -> Result<String, String> {
+    let Some(service) = service else {
+        return if change.versions.is_empty() {
+            Ok("removed".into())
+        } else {
+            Err("removed by another command".into())
+        };
+    };
+    let ServiceStatus { name, state, version, ready, desired, .. } = service;
+    if let Some(failure) = &service.failure {
+        let outcome = match state {
+            State::Failed => "it was not rolled back".to_owned(),
+            State::Running | State::Completed | State::Stopped => format!("rolled back to version {version}"),
+            _ => format!("the rollback to version {version} is not complete"),
+        };
+        let data =
+            (failure.wrote_data && *state != State::Failed).then(|| format!("; {}", data_warning(name)));
+        return Err(format!(
+            "version {} failed: {}; {outcome}{}",
+            failure.version,
+            failure.reason,
+            data.unwrap_or_default()
+        ));
+    }
+    match state {
+        State::Running | State::Completed | State::Stopped if !change.versions.contains(version) => {
+            Err(format!("another command has changed it to version {version}"))
+        }
+        State::Running | State::Completed | State::Stopped => {
+            let ports =
+                Some(lists::ports(service)).filter(|it| !it.is_empty()).map(|it| format!(", ports {it}"));
+            Ok(format!("{state}, version {version}, {ready}/{desired} replicas{}", ports.unwrap_or_default()))
+        }
+        _ => {
+            let reason = service.waiting.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            Err(format!("still {state} with {ready}/{desired} replicas{reason}; the cluster keeps trying"))
+        }
+    }
+}
+
+async fn print_log(remote: &Remote, failure: &Failure) {
+    let Some((unit, _)) = &failure.replica else { return };
+    let read = async {
+        let response = remote.text(unit.as_str(), &format!("journal?lines={LOG_LINES}&output=cat")).await?;
+        response.into_body().collect().await.map(|body| body.to_bytes()).map_err(message)
+    };
+    match timeout(LOG_TIMEOUT, read).await.map_err(message).flatten() {
+        Ok(bytes) => {
+            eprintln!("Last log lines of {unit}:");
+            printable_lines(&String::from_utf8_lossy(&bytes))
+                .lines()
+                .for_each(|line| eprintln!("  | {line}"));
+        }
+        Err(error) => eprintln!("Cannot read the log of {unit}: {}", printable(&error.to_string())),
+    }
+}

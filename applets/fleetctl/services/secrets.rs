@@ -1,0 +1,155 @@
+//! `fleetctl secret`, `login` and `logout`. Values are never command-line arguments.
+
+use std::{
+    fs::File,
+    io::{IsTerminal, Read, stdin},
+};
+
+use argh::{ArgsInfo, FromArgs};
+use http::Method;
+use proa_fleet_model::service::{
+    container::SecretBytes,
+    login::Registry,
+    name::Name,
+    status::SecretStatus,
+    submit::{MAX_SECRET_BYTES, Report},
+};
+
+use super::{Error, Remote, change, lists, message, progress, request};
+
+/// Manage the cluster's encrypted secrets.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "secret")]
+pub struct Secret {
+    #[argh(subcommand)]
+    command: Command,
+}
+
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand)]
+enum Command {
+    Set(Set),
+    List(List),
+    Remove(Remove),
+}
+
+/// Create or change a secret. The services and units that use it are restarted one replica at a time.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "set")]
+struct Set {
+    /// do not wait until the services are updated
+    #[argh(switch)]
+    no_block: bool,
+    /// name of the secret
+    #[argh(positional)]
+    name: Name,
+    /// file with the value (default: standard input)
+    #[argh(positional)]
+    file: Option<String>,
+}
+
+/// List the secrets and registry logins, without their values.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "list")]
+struct List {
+    /// omit the header line
+    #[argh(switch)]
+    no_legend: bool,
+    /// print a JSON array
+    #[argh(switch)]
+    json: bool,
+}
+
+/// Remove a secret that is not in use.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "remove")]
+struct Remove {
+    /// name of the secret
+    #[argh(positional)]
+    name: Name,
+}
+
+/// Store a registry login for all machines. The password is read from standard input.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "login")]
+pub struct Login {
+    /// user name at the registry
+    #[argh(option, short = 'u')]
+    username: String,
+    /// the registry's HOST or HOST:PORT (default docker.io)
+    #[argh(positional, default = "Registry::default()")]
+    registry: Registry,
+}
+
+/// Remove a registry login from all machines.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "logout")]
+pub struct Logout {
+    /// the registry's HOST or HOST:PORT (default docker.io)
+    #[argh(positional, default = "Registry::default()")]
+    registry: Registry,
+}
+
+/// Runs `fleetctl secret`.
+pub async fn run(remote: &Remote, args: &Secret) -> Result<u8, Error> {
+    match &args.command {
+        Command::Set(Set { no_block, name, file }) => {
+            let report = set(remote, name, read_value(file.as_deref(), "Value: ")?).await?;
+            println!("Stored secret {name}");
+            if !no_block && !report.changes.is_empty() {
+                return progress::wait(remote, None, &report, None).await;
+            }
+        }
+        &Command::List(List { no_legend, json }) => {
+            let secrets: Vec<SecretStatus> = request(remote, Method::GET, "secrets", None).await?;
+            lists::print(lists::Format { json, no_legend }, ["SECRET", "UPDATED", "USERS"], &secrets, |it| {
+                [it.name.to_string(), it.updated.clone(), it.users.join(",")]
+            });
+        }
+        Command::Remove(Remove { name }) => {
+            change(remote, Method::DELETE, &format!("secrets/{name}"), None).await?;
+            println!("Removed secret {name}");
+        }
+    }
+    Ok(0)
+}
+
+/// Runs `fleetctl login`.
+pub async fn login(remote: &Remote, Login { username, registry }: &Login) -> Result<u8, Error> {
+    let value = registry.credentials(username, &read_value(None, "Password: ")?).map_err(message)?;
+    set(remote, registry.secret(), value).await?;
+    println!("Stored the login for {registry}");
+    Ok(0)
+}
+
+/// Runs `fleetctl logout`.
+pub async fn logout(remote: &Remote, Logout { registry }: &Logout) -> Result<u8, Error> {
+    change(remote, Method::DELETE, &format!("secrets/{}", registry.secret()), None).await?;
+    println!("Removed the login for {registry}");
+    Ok(0)
+}
+
+async fn set(remote: &Remote, name: &Name, value: Vec<u8>) -> Result<Report, Error> {
+    let body = serde_json::to_vec(&SecretBytes(value)).expect("it is a string");
+    change(remote, Method::PUT, &format!("secrets/{name}"), Some(body)).await
+}
+
+fn read_value(file: Option<&str>, prompt: &str) -> Result<Vec<u8>, Error> {
+    let (mut value, limit) = (Vec::new(), MAX_SECRET_BYTES as u64 + 1);
+    let read = match file {
+        Some(path) => File::open(path).and_then(|file| file.take(limit).read_to_end(&mut value)).map(drop),
+        None if stdin().is_terminal() => {
+            crate::etcdctl::terminal::read_hidden(prompt).map(|line| value = line.into())
+        }
+        None => stdin().take(limit).read_to_end(&mut value).map(drop),
+    };
+    // The file's name is left out: it may be a value that was passed as an argument by mistake.
+    read.map_err(|error| {
+        message(format!("cannot read the value: {error}; specify a file, or use standard input"))
+    })?;
+    match value.len() {
+        0 => Err(message("the value is empty; nothing was changed")),
+        1..=MAX_SECRET_BYTES => Ok(value),
+        _ => Err(message(format!("the value is larger than {} MiB", MAX_SECRET_BYTES >> 20))),
+    }
+}
