@@ -1,13 +1,14 @@
 //! `fleetctl exec`: runs a command in the container of a unit or service.
 
 use std::io::{self, IsTerminal, Read, Write};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::{thread, time::Duration};
 
 use argh::{ArgsInfo, FromArgs};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{self, Bytes, Incoming};
 use proa_fleet_container::terminal::{self, RawMode};
-use proa_fleet_model::exec::{CONTENT_TYPE, Frame, KEEPALIVE_MS, Start, choose_unit};
+use proa_fleet_model::exec::{CONTENT_TYPE, Frame, INPUT_WINDOW, KEEPALIVE_MS, Start, choose_unit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
@@ -107,9 +108,10 @@ async fn session(start: Start, sender: Sender<Frame>, output: Incoming) -> io::R
         (signal(SignalKind::window_change())?, signal(SignalKind::terminate())?);
     let _raw_mode = has_terminal.then(RawMode::enter);
     sender.send(Frame::Start(start)).await.map_err(|_| connection_lost())?;
+    let (window, unacknowledged) = sync_channel(INPUT_WINDOW);
     // A blocked read cannot be cancelled, so it has a thread that nothing waits for.
     let (input, (failure, mut failures)) = (sender.clone(), mpsc::channel(1));
-    thread::spawn(move || copy_input(&input).or_else(|error| failure.blocking_send(error)));
+    thread::spawn(move || copy_input(&input, &window).or_else(|error| failure.blocking_send(error)));
     tokio::spawn(async move {
         while resized.recv().await.is_some() {
             if has_terminal && sender.send(Frame::Resize(size())).await.is_err() {
@@ -118,18 +120,19 @@ async fn session(start: Start, sender: Sender<Frame>, output: Incoming) -> io::R
         }
     });
     tokio::select! {
-        status = copy_output(output) => status,
+        status = copy_output(output, unacknowledged) => status,
         Some(error) = failures.recv() => Err(io::Error::other(format!("cannot read standard input: {error}"))),
         // Returning restores the terminal.
         _ = terminated.recv() => Ok(128 + libc::SIGTERM as u8),
     }
 }
 
-fn copy_input(sender: &Sender<Frame>) -> io::Result<()> {
+fn copy_input(sender: &Sender<Frame>, window: &SyncSender<()>) -> io::Result<()> {
     let mut chunk = [0; 32 << 10];
     loop {
         let length = io::stdin().read(&mut chunk)?;
-        if sender.blocking_send(Frame::Stdin(chunk[..length].to_vec())).is_err() || length == 0 {
+        let frame = Frame::Stdin(chunk[..length].to_vec());
+        if window.send(()).is_err() || sender.blocking_send(frame).is_err() || length == 0 {
             return Ok(());
         }
     }
@@ -139,7 +142,7 @@ fn connection_lost() -> io::Error {
     io::Error::other("lost the connection before the command exited")
 }
 
-async fn copy_output(mut output: Incoming) -> io::Result<u8> {
+async fn copy_output(mut output: Incoming, unacknowledged: Receiver<()>) -> io::Result<u8> {
     let mut received = Vec::new();
     while let Ok(Some(Ok(chunk))) = tokio::time::timeout(SILENCE_TIMEOUT, output.frame()).await {
         received.extend_from_slice(&chunk.into_data().unwrap_or_default());
@@ -147,6 +150,7 @@ async fn copy_output(mut output: Incoming) -> io::Result<u8> {
             match frame {
                 Frame::Stdout(bytes) => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush())?,
                 Frame::Stderr(bytes) => io::stderr().write_all(&bytes)?,
+                Frame::Ack => unacknowledged.try_recv().map_err(io::Error::other)?,
                 Frame::Exit(status) => return Ok(status),
                 _ => return Err(io::Error::other("unexpected frame from the machine")),
             }

@@ -6,11 +6,11 @@ use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 use std::{env, ffi::CStr, thread};
 
-use proa_fleet_model::exec::{Frame, KEEPALIVE_MS, Start};
+use proa_fleet_model::exec::{Frame, INPUT_WINDOW, KEEPALIVE_MS, Start};
 use proa_fleet_model::runtime::process;
 use proa_fleet_model::unit_name::UnitName;
 use serde_json::Value;
@@ -117,7 +117,8 @@ fn session(connection: &Arc<Connection>, directory: &Path) -> Result<u8, Error> 
     };
     let _relays = [relay(output, Frame::Stdout)?, relay(errors, Frame::Stderr)?];
     let (receiver, sender) = (Arc::clone(connection), Arc::clone(connection));
-    thread::spawn(move || copy_input(&receiver, input, &start));
+    let terminal = start.terminal.map(|_| input.try_clone()).transpose().map_err(failed())?;
+    thread::spawn(move || receive_input(&receiver, input, terminal.as_ref()));
     // Sending can block, and the container cannot exit until this thread has reaped the command.
     thread::spawn(move || {
         loop {
@@ -150,19 +151,29 @@ fn wait(connection: &Connection, command: Process) -> io::Result<u8> {
     command.reap()
 }
 
-/// Input that the command no longer reads is discarded.
-fn copy_input(connection: &Connection, mut input: File, start: &Start) {
+/// Passes input and size changes to the command. A second thread writes, so that this one always reads.
+fn receive_input(connection: &Arc<Connection>, input: File, terminal: Option<&File>) {
+    let ((queue, chunks), writer) = (mpsc::sync_channel(INPUT_WINDOW), Arc::clone(connection));
+    thread::spawn(move || write_input(&writer, input, chunks));
     loop {
-        match connection.receive() {
-            Ok(Frame::Stdin(bytes)) if !bytes.is_empty() => drop(input.write_all(&bytes)),
-            Ok(Frame::Stdin(_)) if start.terminal.is_some() => drop(input.write_all(TERMINAL_EOF)),
-            Ok(Frame::Stdin(_)) => return,
-            Ok(Frame::Resize(size)) => terminal::resize(&input, size),
-            Ok(_) | Err(_) => break,
+        match (connection.receive(), terminal) {
+            (Ok(Frame::Stdin(bytes)), Some(_)) if bytes.is_empty() => drop(queue.send(TERMINAL_EOF.to_vec())),
+            (Ok(Frame::Stdin(bytes)), _) => drop(queue.send(bytes)),
+            (Ok(Frame::Resize(size)), Some(terminal)) => terminal::resize(terminal, size),
+            _ => break,
         }
     }
-    // The command must not mistake truncated input for complete input, so it gets SIGHUP instead of EOF.
     let _ = connection.socket.shutdown(std::net::Shutdown::Both);
+}
+
+fn write_input(connection: &Connection, mut input: File, chunks: mpsc::Receiver<Vec<u8>>) {
+    for chunk in chunks {
+        if chunk.is_empty() || input.write_all(&chunk).is_err() {
+            return;
+        }
+        connection.send(Frame::Ack);
+    }
+    // The command must not mistake truncated input for complete input, so it gets SIGHUP instead of EOF.
     std::mem::forget(input);
 }
 

@@ -1,7 +1,8 @@
 //! The protocol of `fleetctl exec`.
 //!
 //! Both bodies of `POST /units/NAME/exec` are streams of frames: a type byte, a 32-bit big-endian length
-//! and the payload. fleetd connects them to [`SOCKET`], after a [`Frame::Unit`] of its own.
+//! and the payload. fleetd connects them to [`SOCKET`], after a [`Frame::Unit`] of its own. The session
+//! ends when the request body does.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,9 @@ pub const SOCKET: &str = "/run/fleet-exec.sock";
 pub const CONTENT_TYPE: &str = "application/vnd.proa.exec";
 /// The longest pause between frames of the machine. It reveals a lost connection to both ends.
 pub const KEEPALIVE_MS: u64 = 10_000;
+/// The number of [`Frame::Stdin`] that a client may send ahead of their [`Frame::Ack`]. Without this flow
+/// control, a command that does not read would block the connection and hide the client's disconnect.
+pub const INPUT_WINDOW: usize = 32;
 /// The limit for a frame's payload, and so for a command line.
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 
@@ -45,6 +49,8 @@ pub enum Frame {
     Exit(u8),
     /// The unit that fleetd has authorized.
     Unit(UnitName),
+    /// One frame of input has been passed to the command.
+    Ack,
 }
 
 /// Bytes that are not a [`Frame`].
@@ -63,6 +69,7 @@ impl Frame {
             Self::Resize(size) => (4, size.map(u16::to_be_bytes).concat()),
             Self::Exit(status) => (5, vec![status]),
             Self::Unit(name) => (6, name.as_str().into()),
+            Self::Ack => (7, Vec::new()),
         };
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         [&[kind][..], &length.to_be_bytes(), &payload].concat()
@@ -87,6 +94,7 @@ impl Frame {
             (4, &[a, b, c, d]) => Self::Resize([[a, b], [c, d]].map(u16::from_be_bytes)),
             (5, &[status]) => Self::Exit(status),
             (6, _) => Self::Unit(String::from_utf8_lossy(payload).parse().map_err(|_| BadFrame)?),
+            (7, []) => Self::Ack,
             _ => return Err(BadFrame),
         };
         buffer.drain(..5 + length);
@@ -124,6 +132,7 @@ mod tests {
             Frame::Stderr(vec![1]),
             Frame::Resize([300, 2]),
             Frame::Exit(7),
+            Frame::Ack,
         ];
         let (mut buffer, mut decoded) = (vec![], vec![]);
         for byte in frames.clone().map(Frame::encode).concat() {
