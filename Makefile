@@ -1,12 +1,13 @@
 # Names, not logic: what a word means is in buildroot/, qemu/ and tests/.
 #
-#   make run               boot a cluster of three virtual machines and run a unit on it
-#   make run UNIT=my.service    the same with your own unit
+#   make run               boot a cluster of three virtual machines and deploy a demo application
+#   make run UNIT=compose.yaml  the same with your own Compose file or unit file
 #   make quick             run the lints and the tests of the areas that you changed
 #   make test              run everything that CI runs
 #   make prove             run the long tests (RELEASED=DIR also upgrades an earlier image)
 #   make bench             benchmark against Debian's etcd; use an idle machine
 #   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
+#   make bench-services    time the start and rolling update of 30 replicas (REPLICAS=N, NOMAD=binary)
 #   make profile           profile the store's CPU time under load
 #   make image             build build/proa.img, its kernel, initrd and SBOM
 #   make package           build build/proa.deb, build/proa.tar.zst and their checksums
@@ -40,7 +41,7 @@ needs_both_cpus = cluster:: degraded:: listeners::
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates quick test suite prove bench bench-store load profile clean
+.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates quick test suite prove bench bench-store bench-services load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -63,15 +64,18 @@ kernel: tools
 debian: tools
 	@buildroot/debian.sh >/dev/null
 
+demo-images: tools
+	@mkdir -p build; images=$$(buildroot/demo-images.sh); ln -sfn "$$images" build/demo-images
+
 slow: setup rocksdb kernel
 
-differential clients cluster units updates prove bench bench-store profile: setup
+differential clients cluster units updates prove bench bench-store bench-services profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
 		cargo build --release --locked -p proa -p proa-qemu -p proa-release
 
-image: build kernel debian
+image: build kernel debian demo-images
 	@buildroot/image.sh $(release)/proa
 
 package: image
@@ -178,6 +182,10 @@ peers = $$(buildroot/peers.sh | sed 's,\(.*\) \(.*\),etcd-\1=\2/usr/bin/etcd,')
 # On a machine that does nothing else, in alternating rounds with the real etcd.
 bench-store: build load
 	peers=$(peers); $(release)/bench-store --json target/store.json --svg target/store.svg $(BENCH) $$peers
+
+# On one machine in namespaces, beside podman alone and optionally Nomad.
+bench-services: image
+	REPLICAS=$(or $(REPLICAS),30) NOMAD="$(abspath $(NOMAD))" $(machine_test) --ignored services_benchmark::
 
 # For the last two cargo replaces the release by programs that can unwind, which no user runs.
 bench: image

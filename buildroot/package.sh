@@ -11,7 +11,7 @@
 # The tree, which the Debian package has at /usr/lib/proa:
 #
 #   bin/                  the binary, a link for each command, `proa cluster`, proa-release
-#   share/proa/           the image as it is downloaded, kernel and initrd, the first unit
+#   share/proa/           the image as it is downloaded, kernel and initrd, the demo application
 #   share/man/ and others manual pages and completions
 #   lib/systemd/system/   units for an ordinary computer
 set -euo pipefail
@@ -33,7 +33,9 @@ strip "$tree/bin/proa-release"
 "$tree/bin/proa" --install-help "$work/help"
 mkdir "$tree/share"
 mv "$work"/help/usr/share/* "$tree/share"
-install -Dm 644 -t "$tree/share/proa" build/{vmlinuz,initrd,proa.img.zst,packages.list} buildroot/demo/page.service
+install -Dm 644 -t "$tree/share/proa" build/{vmlinuz,initrd,proa.img.zst,packages.list}
+cp -RL buildroot/demo build/demo-images "$tree/share/proa"
+chmod -R go=u-w "$tree"/share/proa/demo*
 install -Dm 644 -t "$tree/lib/systemd/system" buildroot/package/*.service
 install -Dm 644 -t "$tree/share/doc/proa" LICENSE SECURITY.md build/sbom.spdx.json
 # The package contains the image, and with it every component of the image.

@@ -3,7 +3,7 @@
 use std::{
     io,
     path::PathBuf,
-    process::{Command, Output, Stdio},
+    process::{Child, Command, Output, Stdio},
 };
 
 /// `fleetctl` with an endpoint.
@@ -40,12 +40,20 @@ impl Fleet {
     /// # Errors
     /// That it failed; it has said why.
     pub fn show(&self, arguments: &[&str]) -> Result<(), String> {
-        println!("\n$ fleetctl {}", arguments.join(" "));
-        match self.command(arguments).status() {
+        match self.spawn(arguments).and_then(|mut child| child.wait()) {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("fleetctl {}: {status}", arguments.join(" "))),
             Err(error) => Err(format!("{}: {error}", self.proa.display())),
         }
+    }
+
+    /// Like [`Self::show`], without waiting.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn spawn(&self, arguments: &[&str]) -> io::Result<Child> {
+        println!("\n$ fleetctl {}", arguments.join(" "));
+        self.command(arguments).spawn()
     }
 
     /// The machines that the cluster knows, as one line each.

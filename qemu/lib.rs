@@ -14,6 +14,7 @@ pub mod image;
 pub mod machine;
 pub mod page;
 pub mod port;
+pub mod registry;
 pub mod spawn;
 
 pub use accel::Accel;

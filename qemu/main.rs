@@ -25,16 +25,16 @@ enum Command {
     One(OneArguments),
 }
 
-/// Boot a cluster, run a unit on it, and open a shell that is connected to it. Type exit to stop the
-/// cluster.
+/// Boot a cluster, deploy an application, and open a shell that is connected to the cluster. Type exit
+/// to stop the cluster.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "cluster")]
 struct ClusterArguments {
     /// number of machines, from 1 to 9 (default 3)
     #[argh(option, default = "3")]
     machines: u8,
-    /// unit file to start (default: a web server in a container)
-    #[argh(option, default = "place::unit()")]
+    /// Compose file or unit file to deploy (default: a web application with a database)
+    #[argh(option, default = "place::demo()")]
     unit: PathBuf,
     /// directory of the image (default: the installed image, or build)
     #[argh(option, default = "place::image()")]
@@ -45,7 +45,7 @@ struct ClusterArguments {
     /// additional kernel parameters
     #[argh(option, default = "String::new()")]
     append: String,
-    /// stop the cluster as soon as the unit is running
+    /// stop the cluster as soon as the application is running
     #[argh(switch)]
     once: bool,
 }
@@ -79,7 +79,7 @@ fn arguments() -> Result<Arguments, ExitCode> {
     proa_base::version::set_commit(option_env!("PROA_COMMIT"));
     let usage = proa_base::usage::of::<Arguments>(if place::name() == "proa" { "proa" } else { "proa-qemu" });
     let usage = match usage.name {
-        "proa" => usage.with_examples(&["proa cluster --machines 5 --unit my.service"]),
+        "proa" => usage.with_examples(&["proa cluster --machines 5 --unit compose.yaml"]),
         _ => usage.with_examples(&["proa-qemu cluster --unit my.service", "proa-qemu one --image build"]),
     };
     let mut words: Vec<_> = env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
@@ -94,7 +94,7 @@ fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error
         return Err(format!("--machines {}: expected 1 to 9", arguments.machines).into());
     }
     if !arguments.unit.is_file() {
-        return Err(format!("no unit file at {}", arguments.unit.display()).into());
+        return Err(format!("no Compose file or unit file at {}", arguments.unit.display()).into());
     }
     let proa = match arguments.proa {
         Some(path) => path,
@@ -103,8 +103,12 @@ fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error
     if !proa.is_file() {
         return Err(format!("no binary at {}: run `make build` to build it", proa.display()).into());
     }
+    let image = Image::open(&arguments.image)?;
+    if arguments.unit == place::demo() && !place::demo_images().is_dir() {
+        return Err("the demo's container images are missing: run `make demo-images` to build them".into());
+    }
     session::run(&Wanted {
-        image: Image::open(&arguments.image)?,
+        image,
         machines: arguments.machines,
         unit: arguments.unit,
         proa,

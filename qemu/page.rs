@@ -33,6 +33,17 @@ pub fn open(ports: Vec<u16>) -> io::Result<u16> {
     Ok(port)
 }
 
+/// The body of the page at a port of this host.
+///
+/// # Errors
+/// If nothing responds in time.
+pub fn fetch(port: u16) -> io::Result<String> {
+    let (machine, mut response) = ask(port, b"GET / HTTP/1.0\r\n\r\n")?;
+    machine.set_read_timeout(Some(ANSWER))?;
+    machine.take(1 << 20).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).split_once("\r\n\r\n").unwrap_or_default().1.to_owned())
+}
+
 fn pass(mut client: TcpStream, ports: &[u16]) -> io::Result<()> {
     let mut request = vec![0; 64 << 10];
     let length = client.read(&mut request)?;

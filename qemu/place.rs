@@ -6,7 +6,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The folder of a package with the image and the first unit, as seen from the program.
+/// The folder of a package with the image and the demo, as seen from the program.
 const INSTALLED: &str = "../share/proa";
 
 /// What a package has in its folder, or nothing in a checkout.
@@ -23,9 +23,14 @@ pub fn image() -> PathBuf {
         .unwrap_or_else(|| "build".into())
 }
 
-/// The unit that shows what a cluster does.
-pub fn unit() -> PathBuf {
-    installed("page.service").unwrap_or_else(|| "buildroot/demo/page.service".into())
+/// The directory of the demo's container images.
+pub fn demo_images() -> PathBuf {
+    installed("demo-images").unwrap_or_else(|| "build/demo-images".into())
+}
+
+/// The demo's Compose file.
+pub fn demo() -> PathBuf {
+    installed("demo/compose.yaml").unwrap_or_else(|| "buildroot/demo/compose.yaml".into())
 }
 
 /// A folder for disks and logs, which goes away with the run. `TMPDIR` names where.

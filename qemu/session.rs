@@ -1,11 +1,14 @@
 //! A cluster from power-on to the prompt, with its progress on standard output.
 
 use crate::{place, prompt, signals};
-use proa_qemu::{Accel, Cluster, Fleet, Image, Outside, disk, fleet, machine::CONTAINERS_MEMORY_MIB, page};
+use proa_qemu::{
+    Accel, Cluster, Fleet, Image, Outside, disk, fleet, machine::CONTAINERS_MEMORY_MIB, page, registry,
+};
 use std::{
     error::Error,
     fs,
     io::Write,
+    net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
@@ -21,6 +24,12 @@ const RUNNING_WITHIN: Duration = Duration::from_secs(90);
 /// The interface to this host once more, with a name server: units pull images.
 const NAME_SERVER: &str = "ip=10.0.2.15::10.0.2.2:255.255.255.0::eth1:off:10.0.2.3";
 
+/// This host's loopback address, as the machines see it.
+const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+
+/// How long a Compose application may take to deploy, including its image pulls under emulation.
+const DEPLOYED_WITHIN: Duration = Duration::from_secs(900);
+
 /// How often the cluster is asked.
 const LOOK: Duration = Duration::from_millis(500);
 
@@ -33,7 +42,7 @@ pub struct Wanted {
     pub image: Image,
     /// How many machines.
     pub machines: u8,
-    /// The unit file to start.
+    /// The Compose file or unit file to deploy.
     pub unit: PathBuf,
     /// The one binary, for this host.
     pub proa: PathBuf,
@@ -70,7 +79,10 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
             Accel::why_emulated()
         ),
     }
-    let words = format!("{NAME_SERVER} {}", wanted.append);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    registry::serve(&listener, &place::demo_images())?;
+    let mirror = (HOST, listener.local_addr()?.port()).into();
+    let words = format!("{NAME_SERVER} {}", registry::with_mirror(&wanted.append, mirror));
     let size = wanted.machines;
     disk::check_room(dir.path(), size.into())?;
     let image = wanted.image.clone().unpacked(dir.path())?;
@@ -103,7 +115,55 @@ fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stoppe
     let identity = Some(dir.join("you.key"));
     let fleet = Fleet { proa: wanted.proa.clone(), endpoint, identity };
     wait_for_machines(&fleet, cluster, start)?;
-    let mut name = wanted.unit.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    fleet.show(&["list-machines"])?;
+    let is_compose =
+        wanted.unit.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
+    let deploy = if is_compose { deploy_application } else { start_unit };
+    if let Some(problem) = deploy(&fleet, cluster, &wanted.unit)? {
+        if wanted.once {
+            return Err(problem.into());
+        }
+        println!("\n{problem}; the cluster keeps running so that you can inspect it");
+    }
+    if wanted.once { Ok(()) } else { stay(wanted, cluster, &fleet, dir) }
+}
+
+/// Deploys a Compose file. Returns the problem if the application does not run.
+fn deploy_application(fleet: &Fleet, cluster: &mut Cluster, file: &Path) -> Result<Option<String>, Stopped> {
+    let mut up = fleet.spawn(&["up", &file.display().to_string()])?;
+    let status = poll(cluster, DEPLOYED_WITHIN, || up.try_wait().transpose());
+    up.kill().and_then(|()| up.wait())?;
+    let Some(status) = status?.transpose()? else {
+        return Ok(Some(format!("the deploy has not finished after {} s", DEPLOYED_WITHIN.as_secs())));
+    };
+    fleet.show(&["list-services"])?;
+    fleet.show(&["list-units"])?;
+    if !status.success() {
+        return Ok(Some(format!("cannot deploy {}", file.display())));
+    }
+    if file == place::demo() { show_demo_page(cluster) } else { Ok(None) }
+}
+
+/// Prints the demo's page through each machine. Returns the problem if one shows no counter.
+fn show_demo_page(cluster: &mut Cluster) -> Result<Option<String>, Stopped> {
+    let has_counter = |page: &String| {
+        page.split_once("Visits: ").is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()))
+    };
+    let ports: Vec<_> =
+        cluster.machines.iter().map(|machine| (machine.name(), machine.unit_port())).collect();
+    println!();
+    for (name, port) in ports {
+        match poll(cluster, RUNNING_WITHIN, || page::fetch(port).ok().filter(has_counter))? {
+            Some(page) => println!("{name}, port 8080: {}", page.trim().replace('\n', " ")),
+            None => return Ok(Some(format!("{name} does not serve the demo's page with its counter"))),
+        }
+    }
+    Ok(None)
+}
+
+/// Starts a unit file. Returns the problem if the unit does not become active.
+fn start_unit(fleet: &Fleet, cluster: &mut Cluster, file: &Path) -> Result<Option<String>, Stopped> {
+    let mut name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
     // As fleetctl reads a word without a type, and a file of Quadlet.
     if let Some(stem) = name.strip_suffix(".container") {
         name = format!("{stem}.service");
@@ -111,25 +171,14 @@ fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stoppe
         name.push_str(".service");
     }
     // Not waiting there: the wait here has a deadline and looks at the machines too.
-    fleet.show(&["start", "--no-block", &wanted.unit.display().to_string()])?;
-    let running = wait_for_unit(&fleet, cluster, &name)?;
-    fleet.show(&["list-machines"])?;
+    fleet.show(&["start", "--no-block", &file.display().to_string()])?;
+    let running = wait_for_unit(fleet, cluster, &name)?;
     fleet.show(&["list-units"])?;
     // A unit that has ended well or a template has no journal worth a failure.
     if let Err(error) = fleet.show(&["journal", "--lines=5", &name]) {
         println!("{error}");
     }
-    if !running {
-        let late = format!("{name} is not active after {} s", RUNNING_WITHIN.as_secs());
-        if wanted.once {
-            return Err(late.into());
-        }
-        println!("\n{late}; the cluster keeps running so that you can inspect it");
-    }
-    if !wanted.once {
-        stay(wanted, cluster, &fleet, &name, dir)?;
-    }
-    Ok(())
+    Ok((!running).then(|| format!("{name} is not active after {} s", RUNNING_WITHIN.as_secs())))
 }
 
 fn wait_for_machines(fleet: &Fleet, cluster: &mut Cluster, start: Instant) -> Result<(), Stopped> {
@@ -162,15 +211,24 @@ fn wait_for_machines(fleet: &Fleet, cluster: &mut Cluster, start: Instant) -> Re
 
 /// Whether the unit is active on some machine, in time.
 fn wait_for_unit(fleet: &Fleet, cluster: &mut Cluster, name: &str) -> Result<bool, Stopped> {
+    let is_active = |line: &String| line.split_whitespace().any(|word| word == "active");
+    Ok(poll(cluster, RUNNING_WITHIN, || fleet.unit(name).ok().flatten().filter(is_active))?.is_some())
+}
+
+/// Repeats `attempt` until it has a result or the timeout expires.
+fn poll<T>(
+    cluster: &mut Cluster,
+    timeout: Duration,
+    mut attempt: impl FnMut() -> Option<T>,
+) -> Result<Option<T>, Stopped> {
     let start = Instant::now();
-    while start.elapsed() < RUNNING_WITHIN {
-        let line = fleet.unit(name).ok().flatten().unwrap_or_default();
-        if line.split_whitespace().any(|word| word == "active") {
-            return Ok(true);
+    while start.elapsed() < timeout {
+        if let Some(result) = attempt() {
+            return Ok(Some(result));
         }
         look_again(cluster)?;
     }
-    Ok(false)
+    Ok(None)
 }
 
 fn look_again(cluster: &mut Cluster) -> Result<(), Stopped> {
@@ -183,13 +241,13 @@ fn look_again(cluster: &mut Cluster) -> Result<(), Stopped> {
 }
 
 /// Hands the cluster to the user.
-fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, unit: &str, dir: &Path) -> Result<(), Stopped> {
+fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path) -> Result<(), Stopped> {
     let endpoint = &fleet.endpoint;
     let etcd: Vec<_> = cluster.machines.iter().map(|machine| machine.etcd_endpoint()).collect();
     let proa = place::as_typed(&wanted.proa);
     let ports = cluster.machines.iter().map(|machine| machine.unit_port()).collect();
-    println!("\nPort 8080 of {unit} is available at http://127.0.0.1:{}/", page::open(ports)?);
-    println!("on whichever machine runs it. To see it fail over, kill that machine:");
+    println!("\nPort 8080 of the cluster is available at http://127.0.0.1:{}/", page::open(ports)?);
+    println!("To see a failover, kill a machine:");
     // Without an answer the cluster stays up all the same, to be looked at.
     let listed = fleet.machines().unwrap_or_default();
     for machine in &cluster.machines {
@@ -201,7 +259,7 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, unit: &str, dir: &Pat
     let identity = dir.join("you.key").display().to_string();
     println!("  export PROA_IDENTITY={identity}");
     println!("  {} fleetctl --endpoint={endpoint} list-units", proa.display());
-    println!("  {} fleetctl --endpoint={endpoint} journal -f {unit}", proa.display());
+    println!("  {} fleetctl --endpoint={endpoint} list-services", proa.display());
     println!("  {} etcdctl --endpoints={} member list", proa.display(), etcd.join(","));
     if !prompt::has_terminal() {
         println!("Press Ctrl-C to stop the cluster.");
@@ -216,6 +274,7 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, unit: &str, dir: &Pat
     let proa = fs::canonicalize(&wanted.proa)?;
     let environment = [
         ("PROA_IDENTITY", identity),
+        ("PROA_DEMO", std::path::absolute(place::demo())?.display().to_string()),
         ("PROA_KEY_FILE", dir.join("key").display().to_string()),
         ("FLEETCTL_ENDPOINT", endpoint.clone()),
         ("ETCDCTL_ENDPOINTS", etcd.join(",")),

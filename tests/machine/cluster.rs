@@ -236,7 +236,7 @@ fn check_consoles(bench: &Bench) {
 }
 
 fn start_unit(bench: &Bench) -> usize {
-    let file = "buildroot/demo/page.service";
+    let file = "tests/machine/page.service";
     wait_for("the unit is started", PATIENCE, || bench.fleet(0).ask(&["start", "--no-block", file]));
     let runs_on = bench.wait_for_unit(0, None);
     note(bench.start, &format!("{UNIT} runs on machine-{}", runs_on + 1));

@@ -46,7 +46,7 @@ user proa cluster --help | grep '^Usage: proa cluster ' >/dev/null
 
 says 'apt install qemu-system-x86' user proa cluster
 says 'proa: --machines 12: expected 1 to 9' user proa cluster --machines 12
-says 'proa: no unit file at my.service' user proa cluster --unit my.service
+says 'proa: no Compose file or unit file at my.service' user proa cluster --unit my.service
 says 'vmlinuz is missing' user proa cluster --image /tmp
 
 # A program of this name that another package brings is that package's, and comes back to us.

@@ -24,6 +24,6 @@ KEYS
     wait $!
     exec 3>&-
     [ "$(grep --count '10\.77\.0\.' "$notes/machines")" = 3 ]
-    grep --quiet page.service "$notes/units"
+    grep --quiet demo-web@ "$notes/units"
     [ "$(cat "$notes/value")" = $'a\nb' ]
 }

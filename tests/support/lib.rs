@@ -11,6 +11,7 @@
 pub mod churn;
 pub mod compose;
 pub mod console;
+pub mod demo;
 pub mod dns;
 pub mod etcd;
 pub mod fleet;
