@@ -43,6 +43,7 @@ pub(super) struct Timers {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Backoff {
+    since: Millis,
     until: Millis,
     failures: u32,
 }
@@ -82,6 +83,7 @@ impl Memory {
     /// Keeps new replicas of a version off a machine for a while.
     pub(super) fn back_off(&mut self, service: &Name, version: u32, machine: MachineId, now: Millis) {
         let backoff = self.backoffs.entry((service.clone(), version, machine)).or_default();
+        backoff.since = now;
         if backoff.until <= now {
             backoff.until = Millis(now.0 + (FIRST_BACKOFF_MS << backoff.failures.min(MAX_DOUBLINGS)));
             backoff.failures += 1;
@@ -89,11 +91,21 @@ impl Memory {
     }
 
     /// The machines on which a version has recently failed.
-    pub(super) fn avoided(&self, service: &Name, version: u32, now: Millis) -> Vec<MachineId> {
-        let current = self
-            .backoffs
-            .iter()
-            .filter(|(key, backoff)| (&key.0, key.1) == (service, version) && backoff.until > now);
+    pub(super) fn avoided(&self, service: &Name, version: u32, need: Need, now: Millis) -> Vec<MachineId> {
+        let lasts = |backoff: &Backoff| match need {
+            Need::Optional => backoff.until > now,
+            Need::Required => backoff.since.0 + FIRST_BACKOFF_MS > now.0,
+        };
+        let current =
+            self.backoffs.iter().filter(|(key, it)| (&key.0, key.1) == (service, version) && lasts(it));
         current.map(|(key, _)| key.2).collect()
     }
+}
+
+/// The urgency of a new replica. While a dependency is down, replicas fail everywhere; the long backoff that
+/// results must not delay a failover or a drain afterwards.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Required,
+    Optional,
 }

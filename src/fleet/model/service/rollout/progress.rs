@@ -102,20 +102,25 @@ impl Rollout<'_, '_> {
             } else if let Some(reason) = self.displacement(&replica).filter(|_| is_expendable) {
                 self.stop(number, reason);
             } else if let Some(fault) = self.fault(number) {
-                if is_expendable {
-                    self.context.memory.back_off(
-                        self.name,
-                        replica.version,
-                        replica.machine,
-                        self.context.now,
-                    );
-                    self.stop(number, &format!("it {fault}"));
-                }
+                self.handle_failed_start(number, &fault);
             } else if replica.phase == Phase::Preparing {
                 self.launch_if_prepared(number);
             } else {
                 self.accept_if_ready(number);
             }
+        }
+    }
+
+    fn handle_failed_start(&mut self, number: u32, fault: &str) {
+        let (replica, old) = (self.replicas[&number], self.predecessor(number));
+        // If the old replica fails too, there is nothing to protect, and it would hold up a drain.
+        let is_no_better =
+            |old: &u32| self.displacement(&self.replicas[old]).is_some() && self.fault(*old).is_some();
+        if let Some(old) = old.filter(is_no_better) {
+            self.stop(old, "it fails and must leave its machine");
+        } else if old.is_some() || replica.phase == Phase::Preparing {
+            self.context.memory.back_off(self.name, replica.version, replica.machine, self.context.now);
+            self.stop(number, &format!("it {fault}"));
         }
     }
 

@@ -7,6 +7,7 @@ use proa_base::ids::MachineId;
 
 use super::Rollout;
 use crate::service::container::RestartCondition;
+use crate::service::memory::Need;
 use crate::service::observation::Health;
 use crate::service::placement::{Request, Unfit};
 use crate::service::records::{Phase, Replica, Waiting};
@@ -16,6 +17,8 @@ use crate::service::volumes::{self, Group};
 
 /// The time for which a machine must have accepted units before healthy replicas move to it.
 const REBALANCE_AFTER_MS: u64 = 10_000;
+/// The machines that try to pull a new image before all wait, so that a large cluster spares its registry.
+const MAX_FAILED_PULLS: usize = 3;
 
 /// A slot that needs a new replica.
 #[derive(Clone, Copy)]
@@ -234,6 +237,17 @@ impl Rollout<'_, '_> {
         version.image.is_none() && template::image(&version.spec).is_some()
     }
 
+    /// The machines that a new replica keeps away from.
+    fn avoided(&self, old: Option<Replica>, version: u32) -> Result<Vec<MachineId>, String> {
+        let is_required = old.is_none_or(|old| old.version != version || self.displacement(&old).is_some());
+        let need = if is_required && !self.is_unresolved(version) { Need::Required } else { Need::Optional };
+        let avoided = self.context.memory.avoided(self.name, version, need, self.context.now);
+        if self.is_unresolved(version) && avoided.len() >= MAX_FAILED_PULLS {
+            return Err("its image could not be pulled, and will be tried again".to_owned());
+        }
+        Ok(avoided)
+    }
+
     /// Chooses the machine and the order of a replacement. The error is for users.
     fn place(&self, vacancy: Vacancy, version: u32) -> Result<Replica, String> {
         let spec = &self.version(version).spec;
@@ -246,7 +260,7 @@ impl Rollout<'_, '_> {
         let others = self.slots().into_values().filter(|number| Some(*number) != vacancy.old);
         let siblings = self.count_by_machine(others);
         let present = self.count_by_machine(self.replicas.keys().copied());
-        let avoided = self.context.memory.avoided(self.name, version, self.context.now);
+        let avoided = self.avoided(old, version)?;
         let choose = |stop_first: bool| {
             let request = Request {
                 placement: &spec.placement,

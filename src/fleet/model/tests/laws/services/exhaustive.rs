@@ -1,6 +1,6 @@
 //! The planner's invariants, for every small cluster, change and fault, with the fault after every step.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use proa_fleet_model::service::commands::{self, Volumes};
 use proa_fleet_model::service::status::State;
@@ -148,10 +148,14 @@ impl Run {
         self.world.machines.len() as u32 - u32::from(self.change == Change::Drain)
     }
 
-    /// Runs until nothing has changed for eight rounds, and calls `branch` after each effective step.
+    /// Runs until nothing has changed for four rounds, and calls `branch` after each effective step.
     fn finish(mut self, mut branch: impl FnMut(&Self)) {
         let mut last_change = self.step;
-        while self.step < last_change.max(self.fault.1) + 8 * self.round_length() {
+        while self.step < last_change.max(self.fault.1) + 4 * self.round_length() {
+            // Once everything is quiet, only a timer can cause another step.
+            if self.step == last_change.max(self.fault.1) + 2 * self.round_length() {
+                self.world.pass_time(10_000);
+            }
             assert!(self.step < 5000, "no convergence: {self}");
             if self.advance() {
                 last_change = self.step;
@@ -183,12 +187,9 @@ impl std::fmt::Display for Run {
     }
 }
 
-fn explore(kinds: &[Kind], changes: &[Change]) {
+fn explore(sizes: RangeInclusive<u128>, kinds: &[Kind]) {
     let mut runs = 0;
-    // `make prove` goes up to three machines.
-    #[allow(clippy::disallowed_methods, reason = "the size of a test is not a decision")]
-    let most = std::env::var("PROA_MACHINES").map_or(2, |text| text.parse().unwrap());
-    for machines in 1..=most {
+    for machines in sizes {
         let of_machines = (1..=machines).flat_map(|number| {
             [Fault::AgentHang(number), Fault::Slow(number), Fault::Partition(number), Fault::PowerCut(number)]
         });
@@ -196,7 +197,7 @@ fn explore(kinds: &[Kind], changes: &[Change]) {
             .flat_map(|it| FAULT_ROUNDS.map(|rounds| (it, rounds)))
             .chain([(Fault::LeaderCrash, 0)])
             .collect();
-        let cases = kinds.iter().flat_map(|kind| changes.iter().map(move |change| (*kind, *change)));
+        let cases = kinds.iter().flat_map(|kind| changes(*kind).map(move |change| (*kind, change)));
         for (kind, change) in cases.filter(|(_, change)| machines > 1 || *change != Change::Drain) {
             Run::begin(machines, kind, change).finish(|run| {
                 for (fault, rounds) in &faults {
@@ -212,20 +213,29 @@ fn explore(kinds: &[Kind], changes: &[Change]) {
     assert!(runs > 500);
 }
 
-const CHANGES: [Change; 4] =
-    [Change::Update("new"), Change::Update("crashes"), Change::Update("missing"), Change::Drain];
+fn changes(kind: Kind) -> impl Iterator<Item = Change> {
+    let updates = ["new", "crashes", "missing"].map(Change::Update).into_iter();
+    updates.chain([Change::Drain]).chain((kind == Kind::Database).then_some(Change::Recreate))
+}
 
 #[test]
 fn start_first_never_has_fewer_healthy_replicas_and_converges() {
-    explore(&[1, 2, 3].map(Kind::StartFirst), &CHANGES);
+    explore(2..=2, &[Kind::StartFirst(2)]);
 }
 
 #[test]
 fn stop_first_lacks_at_most_one_replica_and_converges() {
-    explore(&[Kind::StopFirst(3)], &CHANGES);
+    explore(2..=2, &[Kind::StopFirst(2)]);
 }
 
 #[test]
 fn a_volume_never_has_two_writers_and_its_service_converges() {
-    explore(&[Kind::Database], &[&CHANGES[..], &[Change::Recreate]].concat());
+    explore(2..=2, &[Kind::Database]);
+}
+
+#[test]
+#[ignore = "takes several minutes"]
+fn the_invariants_hold_for_up_to_three_machines_and_three_replicas() {
+    let stateless = (1..=3).flat_map(|count| [Kind::StartFirst(count), Kind::StopFirst(count)]);
+    explore(1..=3, &stateless.chain([Kind::Database]).collect::<Vec<_>>());
 }

@@ -48,7 +48,7 @@ fn a_failure_of_the_last_replica_rolls_back_or_pauses_the_whole_service() {
     for (action, want) in [(FailureAction::Rollback, "1:a 2:a 3:a"), (FailureAction::Pause, "1:b 2:b 3:a")] {
         let mut world = Simulation::new(3);
         world.deploy(&[web("a", 3)]);
-        world.faulty = Some(3);
+        world.faulty = vec![3];
         world.deploy(&[("s-web", service("b", 3, |spec| spec.update.on_failure = action))]);
         assert_eq!(world.healthy(), want);
     }
@@ -223,7 +223,7 @@ fn replicas_spread_over_zones_and_return_one_at_a_time() {
 fn a_replica_that_keeps_failing_moves_unless_it_has_a_volume() {
     let mut world = Simulation::new(2);
     world.deploy(&[database("db"), web("a", 2)]);
-    world.faulty = Some(1);
+    world.faulty = vec![1];
     world.reboot(1);
     world.settle();
     assert_eq!(world.healthy(), "2:a 2:a");
@@ -233,7 +233,7 @@ fn a_replica_that_keeps_failing_moves_unless_it_has_a_volume() {
 #[test]
 fn a_first_deployment_gets_past_one_faulty_machine() {
     let mut world = Simulation::new(2);
-    world.faulty = Some(2);
+    world.faulty = vec![2];
     world.deploy(&[web("a", 2)]);
     assert_eq!((world.healthy().as_str(), world.status("s-web").failure), ("1:a 1:a", None));
 }
@@ -254,11 +254,11 @@ fn a_changed_secret_rolls_its_users_once_and_old_values_expire_with_the_history(
     set_secret(&mut world, "first");
     world.deploy(&[("s-web", service("a", 1, |spec| spec.secrets = [named("token")].into()))]);
     assert_eq!(commands::remove_secret(&world.store.cluster, &named("token")).unwrap_err().code, 409);
-    world.faulty = Some(1);
+    world.faulty = vec![1];
     set_secret(&mut world, "bad");
     world.settle();
     assert_eq!((world.status("s-web").version, world.status("s-web").history.len()), (1, 2));
-    world.faulty = None;
+    world.faulty.clear();
     for round in 0..11 {
         set_secret(&mut world, &format!("value{round}"));
         world.settle();
@@ -316,5 +316,23 @@ fn an_unreadable_pin_starts_nothing() {
     let mut world = Simulation::new(2);
     world.store.put("/proa/fleet/volumes/s_data", b"?");
     world.deploy(&[database("db"), web("a", 1)]);
+    assert_eq!(world.healthy(), "1:a");
+}
+
+#[test]
+fn a_long_outage_of_a_dependency_delays_neither_a_drain_nor_a_later_failover() {
+    let mut world = Simulation::new(2);
+    world.deploy(&[web("a", 1)]);
+    world.faulty = vec![1, 2];
+    world.reboot(1);
+    (0..600).for_each(|_| world.tick());
+    world.store.cordon(1, true);
+    (0..60).for_each(|_| world.tick());
+    assert_eq!(cordon(&world.store.cluster, machine(1)).unwrap().remaining, []);
+    world.store.uncordon(1);
+    world.faulty.clear();
+    world.reboot(2);
+    world.partition(2);
+    world.settle();
     assert_eq!(world.healthy(), "1:a");
 }

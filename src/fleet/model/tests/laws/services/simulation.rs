@@ -46,8 +46,8 @@ impl Process {
 pub struct Simulation {
     pub store: Store,
     pub machines: BTreeMap<u128, BTreeMap<UnitName, Process>>,
-    /// A machine on which every container crashes.
-    pub faulty: Option<u128>,
+    /// The machines on which every container crashes.
+    pub faulty: Vec<u128>,
     /// The digest that tags resolve to.
     pub digest: u32,
     term: Revision,
@@ -85,7 +85,7 @@ impl Simulation {
         (1..=count).for_each(|number| store.add_machine(number, &[]));
         let machines = (1..=count).map(|number| (number, BTreeMap::new())).collect();
         let (term, (engine, planner, now)) = (store.elect(), Default::default());
-        Self { store, machines, faulty: None, digest: 1, term, engine, planner, now }
+        Self { store, machines, faulty: Vec::new(), digest: 1, term, engine, planner, now }
     }
 
     pub fn apply(&mut self, outcome: Outcome) -> Result<Report, ApiError> {
@@ -238,7 +238,7 @@ impl Simulation {
             (_, "missing") => process.set(ActiveState::Failed, "failed"),
             ("pull" | "remove-volume", _) | (_, "exits") => process.set(ActiveState::Active, "exited"),
             (_, "hangs") => {}
-            (_, image) if image == "crashes" || self.faulty == Some(number) => {
+            (_, image) if image == "crashes" || self.faulty.contains(&number) => {
                 process.restarts = 5;
                 process.set(ActiveState::Activating, "auto-restart");
             }
