@@ -109,7 +109,7 @@ fn verdict(change: &Change, service: Option<&ServiceStatus>) -> Result<String, S
     let ServiceStatus { name, state, version, ready, desired, .. } = service;
     if let Some(failure) = &service.failure {
         let outcome = match state {
-            State::Failed => "it was not rolled back".to_owned(),
+            State::Failed => format!("fix it and deploy again, or see fleetctl history {name}"),
             State::Running | State::Completed | State::Stopped => format!("rolled back to version {version}"),
             _ => format!("the rollback to version {version} is not complete"),
         };

@@ -4,6 +4,8 @@
 //! change. Without a schedule it only looks: a store that does not answer, or a
 //! fleetd that was just started, stops nothing.
 
+mod actions;
+mod reloads;
 mod support;
 
 use std::{
@@ -15,7 +17,6 @@ use std::{
 use proa_fleet_model::{
     agent::{self, Action, ActiveState, Desired, Have, LoadState, Observed, Why},
     health::{Fault, Progress},
-    quadlet::is_container,
     registry::{Millis, ScheduleRecord, StateRecord},
     unit_file::UnitHash,
     unit_name::UnitName,
@@ -32,12 +33,13 @@ use crate::{
     units_dir::{self, OnDisk, UnitsDir},
     watchdog,
 };
+use reloads::PostponedReloads;
 pub use support::Support;
 
 /// Signals are hints: this is how late the truth can be seen without one.
 const LOOK: Duration = Duration::from_secs(1);
-/// Between two looks however many hints there are: at most 10 a second.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Between two looks however many hints there are: at most 25 a second.
+const PAUSE: Duration = Duration::from_millis(40);
 /// A unit whose step failed is tried again after this, then after twice as long, and so on.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// The longest pause between two attempts on one unit.
@@ -76,6 +78,7 @@ pub struct Agent {
     states: watch::Sender<Option<Arc<States>>>,
     /// Whether systemd may not have read all files.
     reload_due: bool,
+    postponed: PostponedReloads,
     failures: BTreeMap<UnitName, Failure>,
     /// What systemd says against files that it cannot use.
     complaints: BTreeMap<UnitName, (Option<UnitHash>, Option<String>)>,
@@ -128,6 +131,7 @@ impl Agent {
             schedule,
             states,
             reload_due,
+            postponed: PostponedReloads::default(),
             failures,
             complaints,
             scope,
@@ -187,6 +191,9 @@ impl Agent {
         let rows = self.systemd.list(&names).await;
         self.monitor.query_ends();
         let rows = rows?;
+        if self.postponed.is_due() {
+            self.reload().await?;
+        }
         let schedule = self.schedule.borrow_and_update().clone();
         let desired = schedule.as_ref().map(|schedule| &schedule.units);
         let (mut observed, words) = observe(&on_disk, rows, desired, self.reload_due);
@@ -369,71 +376,6 @@ impl Agent {
         };
         let (again_at, wanted) = (Instant::now() + pause, wanted.copied());
         self.failures.insert(unit.clone(), Failure { again_at, pause, text, wanted, refused });
-    }
-
-    async fn act(
-        &mut self,
-        action: &Action,
-        schedule: &Schedule,
-        on_disk: &BTreeMap<UnitName, OnDisk>,
-    ) -> Result<(), Error> {
-        match action {
-            Action::Stop(name) => self.systemd.stop(name.as_str()).await?,
-            Action::ResetFailed(name) => self.systemd.reset_failed(name.as_str()).await?,
-            Action::Remove(name) => {
-                // `KillMode=` may have spared some of it, for a restart. This is its end.
-                match self.systemd.kill(name.as_str()).await {
-                    Err(systemd::Error::Refused { .. }) => {}
-                    other => other?,
-                }
-                self.unlink(name).await?;
-                self.dir.remove_file(name)?;
-                // Last: as long as it is there the removal is found unfinished.
-                self.dir.remove_record(name)?;
-                self.reload_due = true;
-            }
-            Action::Forget(name) => self.dir.remove_record(name)?,
-            Action::Write(name, hash) => {
-                let file = schedule.files.get(hash).expect("a schedule holds the files of its units");
-                let text = if is_container(name, file) {
-                    self.generator.generate(name, file).await?
-                } else {
-                    file.render()
-                };
-                if on_disk.get(name).is_some_and(|on_disk| on_disk.has_file) {
-                    self.unlink(name).await?;
-                }
-                self.dir.write(name, text.as_bytes())?;
-                self.reload_due = true;
-                let path = self.dir.file(name).display().to_string();
-                self.systemd.link(&path).await?;
-                if file.has_install_section() {
-                    self.systemd.enable(&path).await?;
-                }
-            }
-            Action::Reload => {
-                self.systemd.reload().await?;
-                self.reload_due = false;
-            }
-            Action::Start(name, launched) => {
-                self.support.prepare_start(name, schedule).map_err(Error::Prerequisite)?;
-                self.systemd.start(name.as_str()).await?;
-                self.dir.write_record(name, launched)?;
-            }
-            Action::Adopt(name, launched) => self.dir.write_record(name, launched)?,
-        }
-        Ok(())
-    }
-
-    /// Takes the links to a unit away; there may be none.
-    async fn unlink(&mut self, name: &UnitName) -> Result<(), Error> {
-        match self.systemd.disable(name.as_str()).await {
-            Err(systemd::Error::Refused { text, .. }) => {
-                tracing::debug!("{name} had no symlinks to remove: {text}");
-                Ok(())
-            }
-            other => Ok(other?),
-        }
     }
 }
 

@@ -12,9 +12,6 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::store::Store;
 
-/// What changes within this time travels in one transaction: a start passes
-/// through some three states in it.
-const GATHER: Duration = Duration::from_millis(200);
 /// Between two attempts to reach a store that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,7 +38,6 @@ pub async fn run(
         if changed.is_err() {
             return;
         }
-        sleep(GATHER).await;
         loop {
             let current = *lease.borrow_and_update();
             let Some(now) = states.borrow_and_update().clone() else { break };
