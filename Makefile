@@ -165,6 +165,7 @@ prove: image
 	$(MAKE) simulation SIMULATION_S=3600
 	PROA_KILLS=200 PROA_WATCH_WRITES=1000000 PROA_QUOTA_MIB=512 PROA_MIGRATIONS=200 \
 		$(release_test) --test store -- --nocapture --test-threads=1 --include-ignored kill:: watchers:: takeover:: space:: migration::
+	$(cargo_test) --test laws -- --ignored
 	PROA_SEQUENCES=1000 $(cargo_test) --test fleet -- --nocapture sequences::
 	PROA_UPDATE_KILLS=200 $(release_test) --test update -- --nocapture kill::
 	PROA_BAD_RELEASES=all PROA_POWER_CUTS=30 PROA_RESTARTS=50 $(if $(RELEASED),PROA_RELEASED="$(RELEASED)") \

@@ -18,6 +18,7 @@ mod manual_typed;
 mod networks;
 mod protection;
 mod release_typed;
+mod services;
 mod unit_bench;
 mod unit_files;
 mod unit_folder;
