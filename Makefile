@@ -12,6 +12,7 @@
 #   make image             build build/proa.img, its kernel, initrd and SBOM
 #   make package           build build/proa.deb, build/proa.tar.zst and their checksums
 #   make units UNITS=DIR   run the unit files in DIR, with placeholder container images
+#   make stacks STACKS=DIR compare the Compose projects in DIR with docker-compose, and deploy them
 #   make updates           test good and bad updates, and power failures, in virtual machines
 #   make release           build and sign update payloads; publish them if OMAHA_SERVER is set
 #   make delta OLD=binary  print the size of a delta update from another binary
@@ -41,7 +42,7 @@ needs_both_cpus = cluster:: degraded:: listeners::
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units updates quick test suite prove bench bench-store bench-services load profile clean
+.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units stacks updates quick test suite prove bench bench-store bench-services load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -69,7 +70,7 @@ demo-images: tools
 
 slow: setup rocksdb kernel
 
-differential clients cluster units updates prove bench bench-store bench-services profile: setup
+differential clients cluster units stacks updates prove bench bench-store bench-services profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
@@ -143,6 +144,11 @@ cluster: image
 # Unit files as people wrote them for CoreOS: those in UNITS, else those of tests/units.
 units: image
 	UNITS="$(UNITS)" $(machine_test) --ignored unit_files::
+
+# Compose projects, one per subdirectory of STACKS (default: tests/stacks). ONLY=a,b selects some.
+stacks: image
+	PROA_STACKS="$(STACKS)" PROA_ONLY="$(ONLY)" $(release_test) --test fleet -- --nocapture --ignored compose::
+	PROA_STACKS="$(STACKS)" PROA_ONLY="$(ONLY)" $(machine_test) --ignored stacks::
 
 # Updates of one machine and of three, good and bad ones, and with power cuts.
 updates: image

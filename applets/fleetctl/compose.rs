@@ -6,7 +6,7 @@ use std::{env, ffi::OsString, fs, path::Path, sync::OnceLock};
 
 use argh::{ArgsInfo, FromArgs};
 use proa_compose::{Diagnostic, FileKind, Files, Metadata, Options, Project, STDIN};
-use proa_fleet_model::service::{container::Permissions, name::Name, spec::Stack};
+use proa_fleet_model::service::{container::Permissions, name::Name, spec::Stack, submit};
 
 use super::Error;
 
@@ -97,7 +97,10 @@ pub fn is_compose(argument: &str) -> bool {
 pub fn stack(selection: &Selection) -> Result<Loaded, String> {
     let project = load(selection)?;
     match printing_warnings(|warnings| proa_compose::translate(&project, &LocalFiles, warnings)) {
-        Ok(translation) => Ok(Loaded { stack: translation.stack, inactive: translation.inactive }),
+        Ok(translation) => {
+            submit::validate(&translation.stack).map_err(|error| error.message)?;
+            Ok(Loaded { stack: translation.stack, inactive: translation.inactive })
+        }
         Err(errors) => Err(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")),
     }
 }

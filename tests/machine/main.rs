@@ -19,6 +19,7 @@ mod networks;
 mod protection;
 mod release_typed;
 mod services;
+mod stacks;
 mod unit_bench;
 mod unit_files;
 mod unit_folder;

@@ -6,10 +6,11 @@ use std::{env, fs};
 
 use serde_json::Value;
 
-/// The subdirectories of `$STACKS` (default: `tests/stacks`), limited to the names in `$ONLY` if it is set.
+/// The subdirectories of `$PROA_STACKS` (default: `tests/stacks`), limited to the names in `$PROA_ONLY` if it is set.
 pub fn projects() -> Vec<PathBuf> {
-    let parent = env::var("STACKS").ok().filter(|it| !it.is_empty()).unwrap_or("tests/stacks".to_owned());
-    let only = env::var("ONLY").unwrap_or_default();
+    let parent =
+        env::var("PROA_STACKS").ok().filter(|it| !it.is_empty()).unwrap_or("tests/stacks".to_owned());
+    let only = env::var("PROA_ONLY").unwrap_or_default();
     let is_selected = |path: &Path| only.is_empty() || only.split(',').any(|name| path.ends_with(name));
     let entries = fs::read_dir(fs::canonicalize(&parent).expect(&parent)).unwrap();
     let mut projects: Vec<_> =

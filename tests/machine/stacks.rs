@@ -1,0 +1,234 @@
+//! Deploys a collection of Compose projects, one after another, on a machine with systemd and podman.
+//!
+//! No real image runs. An override file gives each service a stand-in image, with an entrypoint and a
+//! health check command that exist in it, and no `monitor` period. All other keys stay as written.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Instant;
+
+use proa_test_support::compose::{json, projects, run_in};
+use proa_test_support::etcd::proa;
+use proa_test_support::place::{Place, said};
+use proa_test_support::prerequisites::{as_root_in_namespaces, has_image};
+use proa_test_support::registry::{ADDRESS, Registry};
+use proa_test_support::userland::{Cluster, Machine};
+use serde_json::{Value, json};
+
+const TIMEOUT_S: u32 = 300;
+/// Listens on the ports in its first argument until it receives any common stop signal.
+const SERVE: &str = "#!/stand-in/busybox sh
+trap 'exit 0' TERM INT QUIT HUP USR1 WINCH
+for port in $1; do /stand-in/busybox nc -ll -p $port -e /stand-in/busybox true & done
+/stand-in/busybox sleep 86400 &
+wait
+";
+
+fn values(collection: &Value) -> impl Iterator<Item = &Value> {
+    let fields = collection.as_object().into_iter().flat_map(|object| object.values());
+    fields.chain(collection.as_array().into_iter().flatten())
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+#[test]
+#[ignore = "takes up to a minute per project; run by make stacks"]
+fn compose_projects_come_up_and_go_down() {
+    if !(has_image() && as_root_in_namespaces()) {
+        return;
+    }
+    let place = Place::new(2);
+    let copies = place.path("machine1/files/var/stacks");
+    std::fs::create_dir_all(&copies).unwrap();
+    let (mut names, mut services) = (Vec::new(), Vec::new());
+    for project in projects() {
+        let name = project.file_name().unwrap().to_str().unwrap().to_owned();
+        match json(&run_in(&project, &proa(), "fleetctl config --json")) {
+            Ok(model) if values(&model["services"]).all(|service| service["image"].is_string()) => {
+                assert!(
+                    std::process::Command::new("cp")
+                        .arg("-r")
+                        .args([&project, &copies])
+                        .status()
+                        .unwrap()
+                        .success()
+                );
+                services.extend(values(&model["services"]).cloned());
+                names.push(name);
+            }
+            Ok(_) => println!("{name}: not counted: a service has no image"),
+            Err(cause) => print!("{name}: not counted: {cause}"),
+        }
+    }
+    let cluster = Cluster::start_in(place, 1, &format!("fleet.metadata={}", metadata(&services)));
+    let (machine, _registry) = (&cluster.machines[0], Registry::start());
+    push_stand_in(machine, &services);
+    let mut failed = Vec::new();
+    for name in &names {
+        let start = Instant::now();
+        match deploy(machine, &format!("/var/stacks/{name}")) {
+            Ok(()) => println!("{name}: ok ({:.0?})", start.elapsed()),
+            Err(cause) => {
+                println!("{name}: FAILED\n    {}", cause.replace('\n', "\n    "));
+                failed.push(name.as_str());
+            }
+        }
+    }
+    println!("{} of {} projects came up", names.len() - failed.len(), names.len());
+    assert!(!names.is_empty() && failed.len() * 10 <= names.len(), "failed: {}", failed.join(","));
+}
+
+/// The fleet metadata that satisfies the services' label constraints.
+fn metadata(services: &[Value]) -> String {
+    let constraints =
+        services.iter().flat_map(|service| values(&service["deploy"]["placement"]["constraints"]));
+    let labels = constraints.filter_map(|it| text(it).strip_prefix("node.labels.")?.split_once("=="));
+    let labels: BTreeSet<_> = labels.map(|(key, value)| format!("{}={}", key.trim(), value.trim())).collect();
+    Vec::from_iter(labels).join(",")
+}
+
+/// Pushes an image that has every user and group that the services name.
+fn push_stand_in(machine: &Machine, services: &[Value]) {
+    let accounts =
+        services.iter().flat_map(|it| text(&it["user"]).split(':').chain(values(&it["group_add"]).map(text)));
+    let accounts: BTreeSet<_> =
+        accounts.filter(|name| name.starts_with(char::is_alphabetic) && *name != "root").collect();
+    let entries = || [("root", 0)].into_iter().chain(accounts.iter().copied().zip(1000..));
+    machine.write(
+        "/tmp/image/etc/passwd",
+        entries().map(|(name, id)| format!("{name}:x:{id}:{id}::/:\n")).collect::<String>(),
+    );
+    machine.write(
+        "/tmp/image/etc/group",
+        entries().map(|(name, id)| format!("{name}:x:{id}:\n")).collect::<String>(),
+    );
+    // Debian's images have these files, and a directory cannot be mounted on a file.
+    machine.write("/tmp/image/etc/timezone", "Etc/UTC\n");
+    machine.write("/tmp/image/etc/localtime", "");
+    machine.write("/tmp/image/stand-in/serve", SERVE);
+    machine.ask(&format!(
+        "set -e; cd /tmp/image; cp /usr/bin/busybox stand-in; chmod -R 755 .
+         tar -c . | docker import - {ADDRESS}/stand-in; docker push {ADDRESS}/stand-in"
+    ));
+}
+
+fn is_job(model: &Value, name: &str) -> bool {
+    text(&model["services"][name]["deploy"]["mode"]).ends_with("-job")
+        || values(&model["services"])
+            .any(|it| it["depends_on"][name]["condition"] == "service_completed_successfully")
+}
+
+/// Whether a volume needs a plugin or a file server, so that the operator must provide a local one.
+fn is_remote(volume: &Value) -> bool {
+    !matches!(text(&volume["driver"]), "" | "local")
+        || matches!(text(&volume["driver_opts"]["type"]), "nfs" | "nfs4" | "cifs")
+}
+
+fn override_file(model: &Value) -> Value {
+    let succeed = json!(["/stand-in/busybox", "true"]);
+    let services = model["services"].as_object().unwrap().iter().map(|(name, service)| {
+        let published = values(&service["ports"]).map(|port| port["target"].to_string());
+        let exposed = values(&service["expose"]).map(|port| text(port).replace("/tcp", ""));
+        let ports = Vec::from_iter(published.chain(exposed).take(20).collect::<BTreeSet<_>>()).join(" ");
+        let mut keys = json!({
+            "image": format!("{ADDRESS}/stand-in"),
+            "entrypoint": if is_job(model, name) { succeed.clone() } else { json!(["/stand-in/serve", ports]) },
+            "deploy": {"update_config": {"monitor": "0s"}},
+        });
+        if text(&service["healthcheck"]["test"][0]).starts_with("CMD") {
+            keys["healthcheck"] = json!({"test": ["CMD", succeed[0], succeed[1]]});
+        }
+        (name, keys)
+    });
+    json!({"services": services.collect::<Value>()})
+}
+
+/// Creates the files, external secrets and external volumes that the project expects to exist.
+fn create_prerequisites(machine: &Machine, model: &Value) {
+    let create_file = |path: &str| {
+        format!(r#"p={}; [ -e "$p" ] || {{ mkdir -p "${{p%/*}}"; echo stand-in >"$p"; }}"#, quote(path))
+    };
+    let mut script = Vec::new();
+    for resource in values(&model["secrets"]).chain(values(&model["configs"])) {
+        script.extend(resource["file"].as_str().map(create_file));
+        if resource["external"] == true {
+            script.push(format!("echo stand-in | fleetctl secret set {}", quote(text(&resource["name"]))));
+        }
+    }
+    for volume in values(&model["volumes"]) {
+        if volume["external"] == true || is_remote(volume) {
+            script.push(format!("docker volume create {}", quote(text(&volume["name"]))));
+        } else if text(&volume["driver_opts"]["o"]).contains("bind") {
+            script.push(format!("mkdir -p {}", quote(text(&volume["driver_opts"]["device"]))));
+        }
+    }
+    for mount in
+        values(&model["services"]).flat_map(|it| values(&it["volumes"])).filter(|it| it["type"] == "bind")
+    {
+        let source = text(&mount["source"]);
+        if Path::new(source).extension().is_some_and(|it| it != "d") || source.ends_with("file") {
+            script.push(create_file(source));
+        } else if mount["bind"].is_null() || mount["bind"]["create_host_path"] == false {
+            script.push(format!("mkdir -p {}", quote(source)));
+        }
+    }
+    // A prerequisite that cannot be created makes the deployment fail.
+    machine.run(&script.join("\n"));
+}
+
+fn deploy(machine: &Machine, directory: &str) -> Result<(), String> {
+    let fleetctl = |arguments: &str| {
+        machine.run(&format!("cd {} && timeout {TIMEOUT_S} fleetctl {arguments}", quote(directory)))
+    };
+    let check = |arguments: &str| {
+        let output = fleetctl(arguments);
+        let printed = said(&output);
+        let lines: Vec<_> = printed.lines().filter(|line| !line.starts_with("WARNING")).collect();
+        let last = lines[lines.len().saturating_sub(12)..].join("\n");
+        output
+            .status
+            .success()
+            .then_some(printed)
+            .ok_or(format!("fleetctl {arguments}: {}\n{last}", output.status))
+    };
+    let model = json(&fleetctl("config --json"))?;
+    create_prerequisites(machine, &model);
+    if values(&model["volumes"]).any(is_remote) {
+        println!("{directory}: a local volume stands in for a remote one");
+    }
+    // Without the override file, so that it cannot hide a refusal.
+    let warnings = check("verify")?;
+    machine.write("/tmp/stand-ins.yaml", override_file(&model).to_string());
+    let up = check("up --timeout 120s . /tmp/stand-ins.yaml")
+        .and_then(|_| check_containers(machine, &model, &warnings));
+    up.and(check("down --volumes").map(drop))
+}
+
+/// Checks with podman that each service other than a job has its replicas.
+fn check_containers(machine: &Machine, model: &Value, warnings: &str) -> Result<(), String> {
+    let running = machine.ask("docker ps --format '{{.Names}}'");
+    for (name, service) in
+        model["services"].as_object().unwrap().iter().filter(|(name, _)| !is_job(model, name))
+    {
+        let replicas = service["deploy"]["replicas"].as_u64().or(service["scale"].as_u64());
+        let is_reduced = warnings
+            .lines()
+            .any(|it| it.contains(&format!("services.{name}.")) && it.contains("one replica runs"));
+        if is_reduced {
+            println!("{}: {name} runs only one of its replicas", text(&model["name"]));
+        }
+        let want = replicas.filter(|_| !is_reduced && service["deploy"]["mode"] != "global").unwrap_or(1);
+        let prefix = format!("{}-{name}.", text(&model["name"]));
+        let count = running.lines().filter(|container| container.starts_with(&prefix)).count();
+        if count as u64 != want {
+            return Err(format!("{name} has {count} running containers instead of {want}"));
+        }
+    }
+    Ok(())
+}
