@@ -69,6 +69,8 @@ fn compose_projects_come_up_and_go_down() {
     let cluster = Cluster::start_in(place, 1, &format!("fleet.metadata={}", metadata(&services)));
     let (machine, _registry) = (&cluster.machines[0], Registry::start());
     push_stand_in(machine, &services);
+    // Real machines have this device, but namespace machines must not reach the host's kernel log.
+    machine.ask("touch /dev/kmsg && mount --bind /dev/null /dev/kmsg");
     let mut failed = Vec::new();
     for name in &names {
         let start = Instant::now();
@@ -124,12 +126,6 @@ fn is_job(model: &Value, name: &str) -> bool {
             .any(|it| it["depends_on"][name]["condition"] == "service_completed_successfully")
 }
 
-/// Whether a volume needs a plugin or a file server, so that the operator must provide a local one.
-fn is_remote(volume: &Value) -> bool {
-    !matches!(text(&volume["driver"]), "" | "local")
-        || matches!(text(&volume["driver_opts"]["type"]), "nfs" | "nfs4" | "cifs")
-}
-
 fn override_file(model: &Value) -> Value {
     let succeed = json!(["/stand-in/busybox", "true"]);
     let services = model["services"].as_object().unwrap().iter().map(|(name, service)| {
@@ -162,7 +158,7 @@ fn create_prerequisites(machine: &Machine, model: &Value) {
         }
     }
     for volume in values(&model["volumes"]) {
-        if volume["external"] == true || is_remote(volume) {
+        if volume["external"] == true {
             script.push(format!("docker volume create {}", quote(text(&volume["name"]))));
         } else if text(&volume["driver_opts"]["o"]).contains("bind") {
             script.push(format!("mkdir -p {}", quote(text(&volume["driver_opts"]["device"]))));
@@ -179,6 +175,23 @@ fn create_prerequisites(machine: &Machine, model: &Value) {
         }
     }
     // A prerequisite that cannot be created makes the deployment fail.
+    machine.run(&script.join("\n"));
+}
+
+/// Creates the local volumes that the warnings ask for, and the subpaths that services mount.
+fn prepare_volumes(machine: &Machine, model: &Value, warnings: &str) {
+    let mut script = Vec::new();
+    for name in warnings.split("create the local volume ").skip(1).filter_map(|it| it.split(' ').next()) {
+        println!("{name}: a local volume stands in for a remote one");
+        script.push(format!("docker volume create {name}"));
+    }
+    for mount in values(&model["services"]).flat_map(|it| values(&it["volumes"])) {
+        if let Some(subpath) = mount["volume"]["subpath"].as_str() {
+            let volume = quote(text(&model["volumes"][text(&mount["source"])]["name"]));
+            let inspect = "docker volume inspect -f '{{.Mountpoint}}'";
+            script.push(format!("root=$({inspect} {volume}) && mkdir -p $root/{}", quote(subpath)));
+        }
+    }
     machine.run(&script.join("\n"));
 }
 
@@ -199,11 +212,9 @@ fn deploy(machine: &Machine, directory: &str) -> Result<(), String> {
     };
     let model = json(&fleetctl("config --json"))?;
     create_prerequisites(machine, &model);
-    if values(&model["volumes"]).any(is_remote) {
-        println!("{directory}: a local volume stands in for a remote one");
-    }
     // Without the override file, so that it cannot hide a refusal.
     let warnings = check("verify")?;
+    prepare_volumes(machine, &model, &warnings);
     machine.write("/tmp/stand-ins.yaml", override_file(&model).to_string());
     let up = check("up --timeout 120s . /tmp/stand-ins.yaml")
         .and_then(|_| check_containers(machine, &model, &warnings));

@@ -33,6 +33,8 @@ fn keys_become_fields_of_the_definition() {
             json!([{"attribute": {"metadata": "Disk"}, "values": ["hdd"], "negated": true}])),
         ("volumes: ['db:/a', 'db:/b:ro']\n\nvolumes: {db: }", "/spec/volumes", pinned("shop_db", false, true)),
         ("volumes: ['db:/a']\n\nvolumes: {db: {external: true}}", SOURCE, json!({"volume": {"name": "db", "create": null}})),
+        ("volumes: ['db:/a']\n\nvolumes: {db: {name: '{{.Service.Name}}_{{ .Task.Slot }}'}}", "/spec/volumes", pinned("shop-web_1", false, true)),
+        ("volumes: ['/usr/local/db:/a', '/usr/bin/docker:/b']", "/spec/volumes", pinned("/var/usr/local/db", false, false)),
         ("volumes: [/var/cache]",              "/spec/volumes", pinned("shop_web_var-cache", false, true)),
         ("volumes: [/cache]\nscale: 2",        OPTIONS, json!(["--volume=/cache"])),
         ("volumes: ['/srv//db/:/a']",          "/spec/volumes", pinned("/srv/db", false, false)),

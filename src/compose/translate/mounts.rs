@@ -20,6 +20,9 @@ const SYSTEM_TREES: &str = "/bin /dev /lib /lib64 /proc /run /sbin /sys /tmp /us
 /// Likewise, but a path below one of these may be a data directory.
 const SYSTEM_PATHS: &str = "/ /etc /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/os-release \
     /etc/passwd /etc/resolv.conf /etc/timezone /var/lib/docker /var/lib/docker/volumes /var/log";
+/// The parts of `/usr` that containers borrow from their host.
+const USR_TREES: &str =
+    "bin include lib lib64 libexec sbin src share/ca-certificates share/dbus-1 share/zoneinfo";
 
 /// An item of `volumes`, possibly another service's through `volumes_from`.
 #[derive(Clone, Copy)]
@@ -34,6 +37,13 @@ fn is_system(path: &str) -> bool {
     path.ends_with(".sock")
         || SYSTEM_PATHS.split(' ').any(|system| system == path)
         || SYSTEM_TREES.split(' ').any(|tree| below(tree, path).is_some())
+}
+
+/// Whether a path in `/usr`, which is read-only on the machines, is the user's and not the operating system's.
+fn is_data_in_usr(path: &str) -> bool {
+    below("/usr", path).is_some_and(|rest| {
+        !matches!(rest, "" | "share") && !USR_TREES.split(' ').any(|tree| below(tree, rest).is_some())
+    })
 }
 
 /// The data paths on the machine to which any service writes, whichever profiles are active.
@@ -53,7 +63,7 @@ pub fn written_paths(project: &Project, files: &dyn Files) -> BTreeSet<String> {
 fn machine_path(project: &Project, source: &Node) -> String {
     let path = clean(&source.string());
     if !source.is_local {
-        return path;
+        return if is_data_in_usr(&path) { format!("/var{path}") } else { path };
     }
     let (mut local, mut remote) = (project.directory.clone(), format!("{STACKS_DIRECTORY}/{}", project.name));
     while below(&local, &path).is_none() && local != "/" {
@@ -199,9 +209,19 @@ fn create_options(node: &Node, key: &str, option: &str) -> impl Iterator<Item = 
     node.map(key).map(move |(name, value)| format!("--{option}={name}={}", value.string()))
 }
 
+/// A volume's name with Swarm's templates expanded. Its writer has one replica, so the slot is always 1.
+fn volume_name(service: &Service, item: Item, volume: &Node) -> String {
+    let (project, name) = (service.project.name.as_str(), volume.text("name"));
+    name.replace("{{ ", "{{")
+        .replace(" }}", "}}")
+        .replace("{{.Task.Slot}}", "1")
+        .replace("{{.Service.Name}}", &format!("{project}-{}", item.owner))
+        .replace(r#"{{index .Service.Labels "com.docker.stack.namespace"}}"#, project)
+}
+
 fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSource, String> {
     let volume = service.project.root.entry(KEY, key).expect("references are validated");
-    let (path, name) = (format!("volumes.{key}"), volume.text("name"));
+    let (path, name) = (format!("volumes.{key}"), volume_name(service, item, volume));
     let file_system = volume.text("driver_opts.type");
     let is_plugin = !matches!(volume.text("driver"), "" | "local");
     // The data of such a volume is elsewhere, so it must never be created empty.
@@ -225,12 +245,12 @@ fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSou
     }
     name.parse::<Name>().map_err(|error| format!("volume {key}: {error}"))?;
     if file_system != "tmpfs" {
-        service.spec.volumes.insert(Volume { source: name.to_owned(), read_only: item.read_only, owned });
+        service.spec.volumes.insert(Volume { source: name.clone(), read_only: item.read_only, owned });
     }
     let options =
         [(volume, "driver_opts", "opt"), (volume, "labels", "label"), (item.node, "volume.labels", "label")];
     let create = options.into_iter().flat_map(|(node, key, option)| create_options(node, key, option));
-    Ok(MountSource::Volume { name: name.to_owned(), create: owned.then(|| create.collect()) })
+    Ok(MountSource::Volume { name, create: owned.then(|| create.collect()) })
 }
 
 fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Result<MountSource, String> {
@@ -272,12 +292,8 @@ fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Resul
             KEY,
             format!("{path} is a path on the machine; use a relative path to ship local files"),
         );
-    } else if !item.read_only && below("/usr", &path).is_some() {
-        service.warn_at(
-            source,
-            KEY,
-            format!("{path} cannot be created or written: /usr is read-only on the machines"),
-        );
+    } else if is_data_in_usr(&clean(&local)) {
+        service.warn_at(source, KEY, format!("using {path}, because /usr is read-only on the machines"));
     }
     if is_data {
         service.spec.volumes.insert(Volume {
