@@ -29,6 +29,7 @@ pub fn prepare(replica: &Replica, confidential: &Confidential) -> Result<Vec<Str
         let source = match &mount.source {
             MountSource::Volume { name, create } => {
                 prepare_volume(name, create.as_deref())?;
+                warn_of_missing_subpath(name, &mount.options);
                 name.into()
             }
             MountSource::Host { path, .. } if volume::is_optional(path) && !Path::new(path).exists() => {
@@ -74,6 +75,18 @@ pub fn prepare(replica: &Replica, confidential: &Confidential) -> Result<Vec<Str
 
 fn volume_path(name: &str) -> PathBuf {
     Path::new(STORAGE).join("volumes").join(name)
+}
+
+/// podman's error names neither the volume nor the path. This is only a warning, because a volume on
+/// another file system looks empty until podman mounts it.
+fn warn_of_missing_subpath(name: &str, options: &[String]) {
+    for subpath in options.iter().filter_map(|option| option.strip_prefix("subpath=")) {
+        if !volume_path(name).join("_data").join(subpath.trim_start_matches('/')).exists() {
+            eprintln!(
+                "warning: subpath {subpath} was not found in volume {name}; it must exist before the container starts"
+            );
+        }
+    }
 }
 
 fn prepare_volume(name: &str, options: Option<&[String]>) -> Result<(), Error> {
