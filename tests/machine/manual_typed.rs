@@ -119,6 +119,8 @@ const STEPS: &[Step] = &[
 
     By("README.md",         "make run",               "tests/package/readme.sh",   "README.md"),
     By("docs/getting-started.md", "make run",         "tests/package/readme.sh",   "README.md"),
+    By("docs/getting-started.md", "fleetctl up",      "tests/machine/demo.rs",     "\"fleetctl up\""),
+    By("docs/getting-started.md", "fleetctl exec",    "tests/machine/demo.rs",     "\"fleetctl exec\""),
     By("docs/install.md",   "dd if=",                 "tests/machine/install.rs",          "\"dd if=\""),
     By("docs/install.md",   "proa-install --cmdline", "tests/machine/install.rs",          "\"proa-install --cmdline\""),
     By("docs/install.md",   "/mnt/cmdline.txt",       "tests/machine/install.rs",          "\"/mnt/cmdline.txt\""),
