@@ -4,6 +4,7 @@
 
 use crate::Applet;
 use proa_base::usage::{Argument, Usage};
+use proa_docker_engine::Error;
 use std::process::ExitCode;
 
 /// This applet's row.
@@ -21,5 +22,15 @@ fn usage() -> Usage {
 
 fn main(words: Vec<String>) -> ExitCode {
     let Err(error) = proa_docker_engine::run(&words);
-    proa_base::cli::fail(APPLET.name, &error)
+    fail(&error)
+}
+
+/// Prints an error, unless podman has, and returns Docker's exit status for it.
+pub(crate) fn fail(error: &Error) -> ExitCode {
+    const NOT_RUN: u8 = 125;
+    if matches!(error, Error::Podman(_)) {
+        return NOT_RUN.into();
+    }
+    let status = proa_base::cli::fail(APPLET.name, error);
+    if matches!(error, Error::Usage(_)) { NOT_RUN.into() } else { status }
 }

@@ -2,6 +2,7 @@
 //!
 //! There is no daemon. `docker.service` calls `dockerd prepare` when the machine starts,
 //! `docker-api.service` calls `dockerd serve` when a program asks at Docker's socket.
+//! `dockerd hook` is internal, and not part of the help.
 
 use crate::{Applet, start};
 use proa_base::usage::Usage;
@@ -22,6 +23,12 @@ fn usage() -> Usage {
 }
 
 fn main(args: Vec<String>) -> ExitCode {
+    if let Some((word, rest)) = args.split_first()
+        && word == "hook"
+    {
+        return proa_docker_engine::hook(rest)
+            .map_or_else(|error| crate::docker::fail(&error), |()| ExitCode::SUCCESS);
+    }
     if start::prints_version(APPLET.name, &args) {
         return ExitCode::SUCCESS;
     }

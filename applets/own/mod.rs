@@ -22,6 +22,8 @@ pub fn start(applet: &Applet, words: Vec<String>) -> ExitCode {
         "init" => process::id() == 1,
         // podman completes and prints help, and clients parse its version.
         "docker" => is_machine(),
+        // The arguments of a hook are those of another program.
+        "dockerd" => words.first().is_some_and(|word| word == "hook"),
         _ => false,
     };
     if handles_all {

@@ -25,9 +25,15 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// What a container needs of another is not there.
+    /// The command cannot be carried out.
     #[error("{0}")]
-    Link(String),
+    Invalid(String),
+    /// The command line is malformed.
+    #[error("{0}")]
+    Usage(String),
+    /// podman has failed, and has printed why.
+    #[error("podman failed ({0})")]
+    Podman(std::process::ExitStatus),
     /// The machine's words say something about registries that cannot be right.
     #[error(transparent)]
     Setting(#[from] proa_base::settings::BadSetting),

@@ -5,21 +5,33 @@
 //! it (`conmon`, the monitor) is put into that of `docker.service`, so it outlives that and
 //! clears up.
 
+mod api;
 mod bring;
-mod door;
+mod broker;
+mod client;
+mod create;
 mod error;
 mod front;
-mod place;
+mod hook;
+mod http;
+mod log_rotation;
+mod logs;
+mod monitor;
+mod network;
 mod podman;
 mod prepare;
 mod prune;
 mod recovery;
 mod reserve;
+mod restart;
+mod sys;
+mod unit;
 
+pub use api::serve;
 pub use bring::bring;
-pub use door::serve;
+pub use client::run;
 pub use error::Error;
-pub use front::run;
+pub use hook::hook;
 pub use podman::{STORAGE, podman, records};
 pub use prepare::prepare;
 pub use reserve::{admit, restore_ballast};

@@ -3,10 +3,12 @@
 use crate::error::Error;
 use proa_docker_model::cleanup;
 use std::{
-    env, fs,
+    env,
+    ffi::OsStr,
+    fs,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 /// The program.
@@ -40,6 +42,37 @@ pub fn ask(words: &[&str]) -> Result<Option<String>, Error> {
     let output = podman().args(words).output();
     let output = output.map_err(|source| Error::Start { program: PODMAN, source })?;
     Ok(output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned()))
+}
+
+/// Runs podman and returns its trimmed output. Its errors go to standard error.
+pub fn output(words: &[impl AsRef<OsStr>]) -> Result<String, Error> {
+    let output = podman().args(words).stderr(Stdio::inherit()).output();
+    let output = output.map_err(|source| Error::Start { program: PODMAN, source })?;
+    let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    if output.status.success() { Ok(text) } else { Err(Error::Podman(output.status)) }
+}
+
+/// The description of a container; null if there is no such container.
+pub fn inspect(name: &str) -> Result<serde_json::Value, Error> {
+    let text = ask(&["container", "inspect", "--", name])?.unwrap_or_default();
+    Ok(proa_docker_model::store::records(&text).pop().unwrap_or_default())
+}
+
+/// The ID of an inspected container.
+pub fn id(container: &serde_json::Value) -> &str {
+    container["Id"].as_str().unwrap_or_default()
+}
+
+/// A container's directory, which podman removes along with it.
+pub fn directory(id: &str) -> PathBuf {
+    Path::new(STORAGE).join("overlay-containers").join(id).join("userdata")
+}
+
+/// Whether `name` matches a container other than `id`.
+pub fn has_other_container(name: &str, id: &str) -> bool {
+    let mut containers = records("overlay-containers", "containers.json");
+    containers.retain(|container| container["id"] != id);
+    proa_docker_model::store::has_container(&containers, name)
 }
 
 /// Removes the image of this record unless a container uses it. Returns whether it did.

@@ -1,6 +1,6 @@
 //! What a machine needs before its first container.
 
-use crate::{bring, error::Error, reserve};
+use crate::{bring, error::Error, network, podman, reserve};
 use proa_base::settings::Settings;
 use proa_docker_model::registries;
 use std::{fs, path::Path, process::Command};
@@ -21,16 +21,13 @@ pub fn prepare(settings: &Settings) -> Result<(), Error> {
         fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
     }
     fs::write(file, registries::render(settings)).map_err(Error::file("write", file))?;
-    script("/usr/lib/proa/container-network")?;
-    bring::recover().map(drop)
-}
-
-fn script(path: &'static str) -> Result<(), Error> {
-    let output = Command::new(path).output();
-    let output = output.map_err(|source| Error::Start { program: path, source })?;
-    if output.status.success() {
-        return Ok(());
+    network::set_up()?;
+    bring::recover()?;
+    if !podman::persistent_containers().is_empty() {
+        // Containers started from here would inherit this unit's access to the disk reserve.
+        let queued =
+            Command::new("systemctl").args(["start", "--no-block", "docker-restart.service"]).status();
+        queued.map_err(|source| Error::Start { program: "systemctl", source })?;
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
-    Err(Error::Failed { line: path.to_owned(), said })
+    Ok(())
 }

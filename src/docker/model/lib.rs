@@ -5,15 +5,30 @@
 //! lacks, and what people wrote between 2013 and today, is translated here.
 
 pub mod cleanup;
+pub mod client;
+pub mod conmon;
+pub mod create;
 pub mod image_name;
 pub mod line;
 pub mod link;
+pub mod log;
 pub mod options;
 pub mod owner;
 pub mod registries;
 pub mod request;
 pub mod reserve;
+pub mod response;
+pub mod restart;
 pub mod room;
 pub mod run;
+pub mod spec;
 pub mod store;
+pub mod tables;
 pub mod template;
+pub mod timestamp;
+
+/// Splits a test's command line at spaces.
+#[cfg(test)]
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}

@@ -1,6 +1,10 @@
 //! Which command of docker a line is, and the same line for the engine.
 
-use crate::{options::Table, template};
+use crate::{
+    options::{self, Opt, Table},
+    response::{DOCKER_NETWORK, Output, PODMAN_NETWORK},
+    tables, template,
+};
 
 /// What is to be done with a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,11 +18,22 @@ pub enum Line {
     },
     /// The engine brings images to this machine: they must be safe on the disk afterwards.
     Bring(Vec<String>),
+    /// `start`, `stop`, `restart` or `logs`.
+    Containers {
+        /// The command.
+        verb: String,
+        /// Its options.
+        options: Vec<Opt>,
+        /// The containers.
+        names: Vec<String>,
+    },
+    /// podman does it, and its output is translated.
+    Translated(Output, Vec<String>),
     /// The engine does it.
     Engine(Vec<String>),
 }
 
-/// Options before the command. They say which daemon to ask; here there is none.
+/// Options before the command.
 const GLOBAL: Table = Table {
     switches: &["debug", "help", "tls", "tlsverify", "version"],
     valued: &["config", "context", "host", "log-level", "tlscacert", "tlscert", "tlskey"],
@@ -32,73 +47,104 @@ const GLOBAL: Table = Table {
     ],
 };
 
-/// `exec` is followed by a command line that is not docker's.
-const EXEC: Table = Table {
-    switches: &["detach", "interactive", "privileged", "tty"],
-    valued: &["detach-keys", "env", "env-file", "user", "workdir"],
-    letters: &[
-        ('d', "detach"),
-        ('e', "env"),
-        ('i', "interactive"),
-        ('t', "tty"),
-        ('u', "user"),
-        ('w', "workdir"),
-    ],
-};
-
-/// People write `docker ps -a | grep web` where there is no shell. Docker took no notice of
-/// what followed the options of `ps`, and so such units started.
-const PS: Table = Table {
-    switches: &["all", "latest", "no-trunc", "notrunc", "quiet", "size"],
-    valued: &["before", "filter", "format", "last", "since"],
-    letters: &[('a', "all"), ('f', "filter"), ('l', "latest"), ('n', "last"), ('q', "quiet"), ('s', "size")],
-};
-
 /// Long options that docker took with one dash, of the commands other than `run`.
 const OLD: &[&str] = &[
     "all", "force", "link", "no-cache", "no-trunc", "notrunc", "quiet", "rm", "size", "tail", "tag", "time",
 ];
 
 /// The commands that are translated, by their newer, longer form (`docker image pull`).
-const GROUPED: &[(&str, &[&str])] =
-    &[("container", &["create", "exec", "inspect", "run"]), ("image", &["build", "import", "load", "pull"])];
+#[rustfmt::skip]
+const GROUPED: &[(&str, &[&str])] = &[
+    ("container", &["attach", "commit", "cp", "create", "exec", "export", "logs", "restart", "run", "start", "stop"]),
+    ("image",     &["build", "import", "load", "pull", "save"]),
+    ("builder",   &["build"]),
+    ("buildx",    &["build"]),
+    ("system",    &["info"]),
+];
 
-/// The engine's own place for logins is emptied at each start of the machine. It looks into
-/// Docker's, too.
-const LOGINS: &str = "--compat-auth-file=/root/.docker/config.json";
-
-/// Reads a command line without the name of the program.
-pub fn read(words: &[String]) -> Line {
-    let (options, rest) = GLOBAL.split(words);
-    let Some((command, rest)) = rest.split_first() else {
-        // `docker --version`, `docker --help`, `docker`.
-        return Line::Engine(options.iter().map(crate::options::Opt::word).collect());
+/// Splits a command line into the global options and the command in its short form.
+///
+/// # Errors
+/// An unknown global option.
+pub fn split(words: &[String]) -> Result<(Vec<Opt>, Vec<String>), String> {
+    let (options, rest) = GLOBAL.parse(words)?;
+    let is_grouped = |first: &str, second: &str| {
+        GROUPED.iter().any(|(group, commands)| first == *group && commands.contains(&second))
     };
-    let is_grouped =
-        |below: &str| GROUPED.iter().any(|(group, commands)| command == group && commands.contains(&below));
-    match rest.split_first() {
-        Some((below, rest)) if is_grouped(below) => act(below, rest),
-        _ => act(command, rest),
+    let command = match rest {
+        [] => options.iter().filter(|one| one.is_on("help") || one.is_on("version")).map(Opt::word).collect(),
+        [first, second, ..] if is_grouped(first, second) => rest[1..].to_vec(),
+        [first, second, rest @ ..] if first == "container" && ["ls", "list", "ps"].contains(&&**second) => {
+            options::join("ps", &[], rest)
+        }
+        _ => rest.to_vec(),
+    };
+    Ok((options, command))
+}
+
+/// Reads a command from [`split`]. `config` is the directory of Docker's `config.json`.
+///
+/// # Errors
+/// An unknown option.
+pub fn read(words: &[String], config: &str) -> Result<Line, String> {
+    let Some((command, rest)) = words.split_first() else { return Ok(Line::Engine(Vec::new())) };
+    let line = |words: Vec<String>| options::join(command, &[], &words);
+    let mapped =
+        |translate: fn(&str) -> String| line(modern(rest).iter().map(|word| translate(word)).collect());
+    let containers = |table: &Table| {
+        let (options, names) = table.parse_interspersed(rest)?;
+        Ok::<_, String>(Line::Containers { verb: command.clone(), options, names })
+    };
+    // podman's own file of logins does not survive a reboot. It also reads Docker's.
+    let logins = [Opt::new("compat-auth-file", format!("{config}/config.json"))];
+    Ok(match (command.as_str(), rest.first().map_or("", String::as_str)) {
+        ("run", _) => Line::Run { verb: "run", words: rest.to_vec() },
+        ("create", _) => Line::Run { verb: "create", words: rest.to_vec() },
+        ("exec", _) => {
+            let (options, rest) = tables::EXEC.parse(rest)?;
+            Line::Engine(options::join(command, &options, rest))
+        }
+        ("start", _) => containers(&tables::START)?,
+        ("stop" | "restart", _) => containers(&tables::STOP)?,
+        ("logs", _) => containers(&tables::LOGS)?,
+        ("inspect", _) | ("container", "inspect") => {
+            Line::Translated(Output::Containers, mapped(template::modern))
+        }
+        ("info", _) => Line::Engine(mapped(template::info)),
+        ("network", "inspect" | "ls" | "list") => Line::Translated(Output::Networks, mapped(network)),
+        ("network", "connect" | "disconnect" | "exists") => Line::Engine(mapped(network)),
+        ("volume", "create") => {
+            Line::Engine([&words[..2], &["--ignore".to_owned()], &volume(&rest[1..])].concat())
+        }
+        // The proxy variables are for the pull. Docker passes them to a build only as `--build-arg`.
+        ("build", _) => {
+            Line::Bring(options::join(command, &[Opt::new("http-proxy", "false")], &modern(rest)))
+        }
+        ("commit" | "import" | "load" | "pull", _) => Line::Bring(line(modern(rest))),
+        ("login", _) => Line::Engine(options::join(command, &logins, &login(&modern(rest)))),
+        ("logout", _) => Line::Engine(options::join(command, &logins, &modern(rest))),
+        // Units have `docker ps -a | grep web` where there is no shell, and Docker ignored the arguments.
+        ("ps", _) => {
+            let words = line(tables::PS.parse(rest)?.0.iter().map(|option| filter(&option.word())).collect());
+            let shows_networks = words.iter().any(|word| word.contains(".Networks"));
+            if shows_networks { Line::Translated(Output::Networks, words) } else { Line::Engine(words) }
+        }
+        _ => Line::Engine(line(modern(rest))),
+    })
+}
+
+/// An argument of `docker network`.
+fn network(word: &str) -> String {
+    match word.strip_suffix(DOCKER_NETWORK) {
+        Some(start) if start.is_empty() || start.ends_with("name=") => format!("{start}{PODMAN_NETWORK}"),
+        _ => word.replace(".IPAM.Config", ".Subnets"),
     }
 }
 
-fn act(command: &str, rest: &[String]) -> Line {
-    let line = |words: Vec<String>| [vec![command.to_owned()], words].concat();
-    match command {
-        "run" => Line::Run { verb: "run", words: rest.to_vec() },
-        "create" => Line::Run { verb: "create", words: rest.to_vec() },
-        "exec" => {
-            let (options, rest) = EXEC.split(rest);
-            let options = options.iter().map(crate::options::Opt::word).collect();
-            Line::Engine(line([options, rest.to_vec()].concat()))
-        }
-        "inspect" => Line::Engine(line(modern(rest).iter().map(|word| template::modern(word)).collect())),
-        "build" | "commit" | "import" | "load" | "pull" => Line::Bring(line(modern(rest))),
-        "login" => Line::Engine(line([vec![LOGINS.to_owned()], login(&modern(rest))].concat())),
-        "logout" => Line::Engine(line([vec![LOGINS.to_owned()], modern(rest)].concat())),
-        "ps" => Line::Engine(line(PS.split(rest).0.iter().map(|option| filter(&option.word())).collect())),
-        _ => Line::Engine(line(modern(rest))),
-    }
+/// Docker also accepts the name of a new volume as `--name`.
+fn volume(words: &[String]) -> Vec<String> {
+    let words = words.iter().filter(|word| *word != "--name");
+    words.map(|word| word.strip_prefix("--name=").unwrap_or(word).to_owned()).collect()
 }
 
 /// The words with two dashes before each long option.
@@ -114,6 +160,9 @@ fn modern(words: &[String]) -> Vec<String> {
 
 /// Docker's names begin with a slash where a filter sees them.
 fn filter(word: &str) -> String {
+    if word.strip_prefix("--filter=network=") == Some(DOCKER_NETWORK) {
+        return format!("--filter=network={PODMAN_NETWORK}");
+    }
     word.replace("name=^/", "name=^").replace("name=/", "name=^").replace("--notrunc", "--no-trunc")
 }
 
@@ -137,7 +186,11 @@ mod tests {
 
     fn check(line: &str, want: &str) {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let (kind, words) = match read(&words) {
+        let (kind, words) = match read(&split(&words).expect(line).1, "/root/.docker").expect(line) {
+            Line::Containers { verb, options, names } => {
+                ("containers:", options::join(&verb, &options, &names))
+            }
+            Line::Translated(_, words) => ("translated:", words),
             Line::Run { verb, words } => ("run:", [vec![verb.to_owned()], words].concat()),
             Line::Bring(words) => ("bring:", words),
             Line::Engine(words) => ("engine:", words),
@@ -158,14 +211,20 @@ mod tests {
             ("image pull redis",                      "bring: pull redis"),
             ("image prune -f",                        "engine: image prune -f"),
             ("container run redis",                   "run: run redis"),
-            ("container ls -a",                       "engine: container ls -a"),
+            ("container ls -a",                       "engine: ps --all"),
             ("login -u a -p b -e a@example.org quay.io", "engine: login --compat-auth-file=/root/.docker/config.json -u a -p b quay.io"),
-            ("stop -t 3 web",                         "engine: stop -t 3 web"),
+            ("stop -t 3 web",                         "containers: stop --time=3 web"),
+            ("container logs web -n all",             "containers: logs --tail=all web"),
+            ("volume create --name data",             "engine: volume create --ignore data"),
+            ("network inspect bridge my-bridge",      "translated: network inspect podman my-bridge"),
+            ("network create -d bridge mine",         "engine: network create -d bridge mine"),
+            ("ps --sort names -f network=bridge",     "engine: ps --sort=names --filter=network=podman"),
+            ("system info -f {{.ServerVersion}}",     "engine: info -f {{.Version.Version}}"),
             ("rm -f web",                             "engine: rm -f web"),
             ("exec -it web ls -all",                  "engine: exec --interactive --tty web ls -all"),
-            ("build -rm -t web .",                    "bring: build --rm -t web ."),
-            ("inspect -f {{.Id}} web",                "engine: inspect -f {{.Id}} web"),
-            ("container inspect -f={{(x).HostIp}} web", "engine: inspect -f={{(x).HostIP}} web"),
+            ("build -rm -t web .",                    "bring: build --http-proxy=false --rm -t web ."),
+            ("inspect -f {{.Id}} web",                "translated: inspect -f {{.Id}} web"),
+            ("container inspect -f={{(x).HostIp}} web", "translated: container inspect -f={{(x).HostIP}} web"),
             ("--version",                             "engine: --version"),
             ("-v",                                    "engine: --version"),
         ];

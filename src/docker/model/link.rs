@@ -19,7 +19,10 @@ impl Link {
     /// Reads `redis:db`, or `redis` alone.
     pub fn read(value: &str) -> Self {
         let (container, alias) = value.split_once(':').unwrap_or((value, value));
-        Self { container: container.trim_start_matches('/').into(), alias: alias.into() }
+        Self {
+            container: container.trim_start_matches('/').into(),
+            alias: alias.rsplit('/').next().unwrap_or(alias).into(),
+        }
     }
 
     /// The options of a container that has this link. `other` is the engine's description of
@@ -44,13 +47,28 @@ impl Link {
                 "--link {container}:{alias}: container {container} is not running or has no IP address"
             ));
         };
-        let mut names = vec![self.alias.as_str(), self.container.as_str(), text("/Config/Hostname")];
+        let hosts = self.names(other).into_iter().map(|name| format!("--add-host={name}:{address}"));
+        let variables = self.variables(other, own_name, address).into_iter();
+        Ok(hosts.chain(variables.map(|variable| format!("--env={variable}"))).collect())
+    }
+
+    /// The host names of the linked container.
+    pub fn names<'a>(&'a self, other: &'a Value) -> Vec<&'a str> {
+        let mut names = vec![
+            self.alias.as_str(),
+            self.container.as_str(),
+            other["Config"]["Hostname"].as_str().unwrap_or_default(),
+        ];
         names.retain(|name| !name.is_empty());
         names.dedup();
-        let mut words: Vec<String> =
-            names.iter().map(|name| format!("--add-host={name}:{address}")).collect();
+        names
+    }
+
+    /// The environment variables that describe the linked container, as `NAME=value`.
+    pub fn variables(&self, other: &Value, own_name: &str, address: &str) -> Vec<String> {
+        let mut variables = Vec::new();
         let prefix = self.alias.to_uppercase().replace('-', "_");
-        let mut set = |name: String, value: &str| words.push(format!("--env={prefix}_{name}={value}"));
+        let mut set = |name: String, value: &str| variables.push(format!("{prefix}_{name}={value}"));
         set("NAME".to_owned(), &format!("/{own_name}/{}", self.alias));
         let ports = ports(other);
         if let Some((port, protocol)) = ports.first() {
@@ -71,7 +89,7 @@ impl Link {
                 set(format!("ENV_{name}"), value);
             }
         }
-        Ok(words)
+        variables
     }
 }
 

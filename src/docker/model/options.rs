@@ -10,6 +10,11 @@ pub struct Opt {
 }
 
 impl Opt {
+    /// An option with a value.
+    pub fn new(name: &str, value: impl Into<String>) -> Self {
+        Self { name: name.to_owned(), value: Some(value.into()) }
+    }
+
     /// The word for the engine.
     pub fn word(&self) -> String {
         match &self.value {
@@ -22,6 +27,21 @@ impl Opt {
     pub fn is_on(&self, name: &str) -> bool {
         self.name == name && !matches!(self.value.as_deref(), Some("false" | "0"))
     }
+}
+
+/// The value of the last option with this name.
+pub fn value<'a>(options: &'a [Opt], name: &str) -> Option<&'a str> {
+    options.iter().rev().find(|option| option.name == name)?.value.as_deref()
+}
+
+/// Whether the last switch with this name is on.
+pub fn is_on(options: &[Opt], name: &str) -> bool {
+    options.iter().rev().find(|option| option.name == name).is_some_and(|option| option.is_on(name))
+}
+
+/// A command line made of its parts.
+pub fn join(command: &str, options: &[Opt], arguments: &[String]) -> Vec<String> {
+    [vec![command.to_owned()], options.iter().map(Opt::word).collect(), arguments.to_vec()].concat()
 }
 
 /// The options that a command has.
@@ -45,6 +65,40 @@ impl Table {
 
     fn knows(&self, name: &str) -> bool {
         self.is_switch(name) || self.valued.contains(&name)
+    }
+
+    /// Like [`Self::split`], but only for known options: the value of an unknown one could not be told
+    /// from the first argument.
+    ///
+    /// # Errors
+    /// The first option that is unknown or lacks its value.
+    pub fn parse<'a>(&self, words: &'a [String]) -> Result<(Vec<Opt>, &'a [String]), String> {
+        let (options, rest) = self.split(words);
+        for Opt { name, value } in &options {
+            let dashes = if name.chars().count() == 1 { "-" } else { "--" };
+            if !self.knows(name) {
+                return Err(format!("unknown flag: {dashes}{name}"));
+            }
+            if value.is_none() && !self.is_switch(name) {
+                return Err(format!("flag needs an argument: --{name}"));
+            }
+        }
+        Ok((options, rest))
+    }
+
+    /// Like [`Self::parse`], for a command whose options may also follow its arguments.
+    ///
+    /// # Errors
+    /// As for [`Self::parse`].
+    pub fn parse_interspersed(&self, mut words: &[String]) -> Result<(Vec<Opt>, Vec<String>), String> {
+        let (mut options, mut arguments) = (Vec::new(), Vec::new());
+        loop {
+            let (more, rest) = self.parse(words)?;
+            options.extend(more);
+            let Some((argument, rest)) = rest.split_first() else { return Ok((options, arguments)) };
+            arguments.push(argument.clone());
+            words = rest;
+        }
     }
 
     /// The options at the beginning of `words`, and what follows them.

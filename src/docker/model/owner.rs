@@ -37,6 +37,65 @@ pub fn waits_for_main(kind: &str) -> bool {
     matches!(kind, "simple" | "exec" | "idle")
 }
 
+/// The name of the service whose cgroup this is.
+pub fn unit_name(cgroup: &str) -> Option<&str> {
+    cgroup.rsplit('/').next().filter(|name| name.ends_with(".service"))
+}
+
+/// Whether a process runs in a container, by its `/proc/PID/cgroup`.
+pub fn is_in_container(text: &str) -> bool {
+    text.contains("/libpod-")
+}
+
+/// The output of `systemctl show` for a service.
+#[derive(Clone, Debug, Default)]
+pub struct Unit(pub String);
+
+impl Unit {
+    /// The properties that the methods read.
+    pub const PROPERTIES: &str = "ActiveState,SubState,StandardOutput,Type,RemainAfterExit,KillMode,KillSignal,\
+                                  SendSIGKILL,ExecStop,TimeoutStopUSec";
+
+    fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// A property; empty if it is missing.
+    pub fn get(&self, name: &'static str) -> &str {
+        self.values(name).next().unwrap_or_default()
+    }
+
+    /// Whether it is starting or running.
+    pub fn is_up(&self) -> bool {
+        ["active", "activating", "reloading", "refreshing"].contains(&self.get("ActiveState"))
+            && !self.get("SubState").contains("auto-restart")
+    }
+
+    /// Whether it takes over an existing container that it starts in the background. A job such as a
+    /// backup, which stops a container and starts it again, must not kill it by finishing.
+    pub fn adopts(&self) -> bool {
+        self.is_up() && (self.get("Type") != "oneshot" || self.get("RemainAfterExit") == "yes")
+    }
+
+    /// Whether systemd would signal every process of `container` when the unit stops: no `ExecStop=`
+    /// command stops the container first, and none is the stop hook.
+    pub fn needs_stop_hook(&self, container: Option<&str>) -> bool {
+        let stops = |command: &str| {
+            let has = |word: &str| command.split([' ', '/']).any(|other| other == word);
+            has("stop-unit") || (has("docker") && has("stop") && container.is_some_and(has))
+        };
+        // With `truncate:`, one more command would erase the unit's output.
+        self.get("KillMode") == "control-group"
+            && self.get("StandardOutput") != "truncate"
+            && !self.values("ExecStop").any(stops)
+    }
+
+    /// `TimeoutStopSec=`; `None` if it is infinite.
+    pub fn stop_timeout(&self) -> Option<std::time::Duration> {
+        crate::timestamp::duration(&self.get("TimeoutStopUSec").replace(' ', ""))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,6 +117,38 @@ mod tests {
         ];
         for (text, want) in cases {
             assert_eq!(cgroup(text), want, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_unit_that_stays_adopts_a_container() {
+        #[rustfmt::skip]
+        let cases = [
+            ("ActiveState=active Type=simple",                           true),
+            ("ActiveState=activating Type=oneshot RemainAfterExit=yes",  true),
+            ("ActiveState=activating Type=oneshot RemainAfterExit=no",   false),
+            ("ActiveState=deactivating Type=simple",                     false),
+            ("ActiveState=activating SubState=auto-restart Type=simple", false),
+        ];
+        for (shown, want) in cases {
+            assert_eq!(Unit(shown.replace(' ', "\n")).adopts(), want, "{shown}");
+        }
+    }
+
+    #[test]
+    fn the_stop_hook_is_needed_unless_the_unit_stops_the_container() {
+        #[rustfmt::skip]
+        let cases = [
+            ("control-group", "",                                true),
+            ("control-group", "/usr/bin/etcdctl rm /web",        true),
+            ("control-group", "/usr/bin/docker stop web2",       true),
+            ("control-group", "/usr/bin/docker stop -t 3 web",   false),
+            ("control-group", "/usr/bin/dockerd hook stop-unit", false),
+            ("none",          "",                                false),
+        ];
+        for (mode, stop, want) in cases {
+            let unit = Unit(format!("KillMode={mode}\nExecStop={{ argv[]={stop} ; pid=0 }}"));
+            assert_eq!(unit.needs_stop_hook(Some("web")), want, "{mode} {stop}");
         }
     }
 }

@@ -1,14 +1,24 @@
 //! Requests of Docker's API that are changed or minded on their way to the engine.
 
-use serde_json::{Map, Value};
-
 /// What a request is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// A container is to be made; the body says how.
     Create,
     /// Images come to this machine.
     Bring,
+    /// Starts this container, or attaches to it, for which podman already creates its process.
+    Start(String),
+    /// Restarts this container.
+    Restart(String),
+    /// Reads the log of this container.
+    Logs(String),
+    /// Lists or inspects containers.
+    Describe,
+    /// Connects a container to a network.
+    Connect,
+    /// Proa's extension: runs a `docker` command line for the client.
+    Command,
     /// Anything else.
     Other,
 }
@@ -20,7 +30,8 @@ pub struct Head {
     pub kind: Request,
     /// The length of its body, where it says one.
     pub body_bytes: Option<usize>,
-    first_line: String,
+    method: String,
+    target: String,
     /// Each with its name as it was written.
     fields: Vec<(String, Vec<u8>)>,
 }
@@ -40,9 +51,29 @@ impl Head {
         Some(Self {
             kind: kind(method, target.split('?').next().unwrap_or_default()),
             body_bytes: length.and_then(|(_, value)| std::str::from_utf8(value).ok()?.trim().parse().ok()),
-            first_line: format!("{method} {target} HTTP/1.1\r\n"),
+            method: method.to_owned(),
+            target: target.to_owned(),
             fields,
         })
+    }
+
+    /// Whether a header has this value, ignoring case.
+    pub fn has(&self, name: &str, value: &str) -> bool {
+        let is_same = |field: &(String, Vec<u8>)| {
+            field.0.eq_ignore_ascii_case(name) && field.1.eq_ignore_ascii_case(value.as_bytes())
+        };
+        self.fields.iter().any(is_same)
+    }
+
+    /// A query parameter, not percent-decoded.
+    pub fn query(&self, name: &str) -> Option<&str> {
+        self.target.split_once('?')?.1.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// Whether a boolean query parameter is true.
+    pub fn is_on(&self, name: &str) -> bool {
+        self.query(name)
+            .is_some_and(|value| !["", "0", "no", "false", "none"].contains(&&*value.to_lowercase()))
     }
 
     /// The head for the engine, with the new length of a body that was changed.
@@ -52,10 +83,11 @@ impl Head {
     pub fn render(&self, body_bytes: Option<usize>) -> Vec<u8> {
         let is = |name: &str, other: &str| name.eq_ignore_ascii_case(other);
         let becomes_other = self.fields.iter().any(|(name, _)| is(name, "upgrade"));
-        let mut bytes = self.first_line.clone().into_bytes();
+        let mut bytes = format!("{} {} HTTP/1.1\r\n", self.method, self.target).into_bytes();
+        let framing = ["content-length", "transfer-encoding", "expect"];
         for (name, value) in &self.fields {
             let is_replaced = (is(name, "connection") && !becomes_other)
-                || (is(name, "content-length") && body_bytes.is_some());
+                || (framing.iter().any(|other| is(name, other)) && body_bytes.is_some());
             if !is_replaced {
                 bytes.extend([name.as_bytes(), b": ", value, b"\r\n"].concat());
             }
@@ -80,28 +112,17 @@ fn kind(method: &str, path: &str) -> Request {
         Some((version, rest)) if is_version(version) => rest,
         _ => path,
     };
-    match (method, path.trim_end_matches('/')) {
-        ("POST", "containers/create") => Request::Create,
-        ("POST", "images/create" | "images/load" | "build" | "commit") => Request::Bring,
+    match (method, path.trim_end_matches('/').split('/').collect::<Vec<_>>().as_slice()) {
+        ("POST", ["containers", "create"]) => Request::Create,
+        ("POST", ["images", "create" | "load"] | ["build" | "commit"]) => Request::Bring,
+        ("POST", ["containers", name, "start" | "attach"]) => Request::Start((*name).to_owned()),
+        ("POST", ["containers", name, "restart"]) => Request::Restart((*name).to_owned()),
+        ("GET", ["containers", name, "logs"]) => Request::Logs((*name).to_owned()),
+        ("GET", ["containers", "json"] | ["containers", _, "json"]) => Request::Describe,
+        ("POST", ["networks", _, "connect"]) => Request::Connect,
+        ("POST", ["proa", "command"]) => Request::Command,
         _ => Request::Other,
     }
-}
-
-/// The body of a container's request with the cgroup that the container belongs to. A body
-/// that is no object is handed on, for the engine to refuse.
-pub fn owned(body: &[u8], cgroup: &str) -> Vec<u8> {
-    let Ok(Value::Object(mut container)) = serde_json::from_slice(body) else { return body.to_vec() };
-    let host = container.entry("HostConfig").or_insert_with(|| Value::Object(Map::new()));
-    if host.is_null() {
-        *host = Value::Object(Map::new());
-    }
-    if let Value::Object(host) = host {
-        let parent = host.entry("CgroupParent").or_insert(Value::Null);
-        if parent.as_str().is_none_or(str::is_empty) {
-            *parent = cgroup.into();
-        }
-    }
-    Value::Object(container).to_string().into_bytes()
 }
 
 #[cfg(test)]
@@ -115,9 +136,9 @@ mod tests {
             ("POST", "/containers/create",       Request::Create),
             ("POST", "/v1.24/containers/create", Request::Create),
             ("POST", "/v1.24/images/create",     Request::Bring),
-            ("GET",  "/v1.24/containers/json",   Request::Other),
+            ("GET",  "/v1.24/containers/json",   Request::Describe),
             ("POST", "/volumes/create",          Request::Other),
-            ("POST", "/containers/create/start", Request::Other),
+            ("POST", "/containers/create/start", Request::Start("create".into())),
         ];
         for (method, path, want) in cases {
             assert_eq!(kind(method, path), want, "{path}");
@@ -142,20 +163,5 @@ mod tests {
         assert_eq!(Head::read(b"no request\r\n\r\n"), None);
         let create = Head::read(cases[1].0.as_bytes()).expect("a request");
         assert_eq!((create.kind, create.body_bytes), (Request::Create, Some(2)));
-    }
-
-    #[test]
-    fn a_container_of_the_api_has_an_owner_too() {
-        #[rustfmt::skip]
-        let cases = [
-            (r#"{"Image":"a"}"#,                              r#"{"Image":"a","HostConfig":{"CgroupParent":"/u"}}"#),
-            (r#"{"HostConfig":null}"#,                        r#"{"HostConfig":{"CgroupParent":"/u"}}"#),
-            (r#"{"HostConfig":{"CgroupParent":""}}"#,         r#"{"HostConfig":{"CgroupParent":"/u"}}"#),
-            (r#"{"HostConfig":{"CgroupParent":"/mine"}}"#,    r#"{"HostConfig":{"CgroupParent":"/mine"}}"#),
-            ("[1]",                                           "[1]"),
-        ];
-        for (body, want) in cases {
-            assert_eq!(String::from_utf8_lossy(&owned(body.as_bytes(), "/u")), want);
-        }
     }
 }

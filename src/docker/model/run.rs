@@ -2,150 +2,36 @@
 
 use crate::{
     link::Link,
-    options::{Opt, Table},
+    options::{self, Opt},
+    spec, tables,
 };
+use std::path::Path;
 
-/// The options of `run` and `create`.
-///
-/// Source: the reference of `docker run`, and that of docker 1.0 for what is gone since.
-const TABLE: Table = Table {
-    switches: &[
-        "detach",
-        "disable-content-trust",
-        "help",
-        "init",
-        "interactive",
-        "no-healthcheck",
-        "oom-kill-disable",
-        "privileged",
-        "publish-all",
-        "quiet",
-        "read-only",
-        "rm",
-        "sig-proxy",
-        "tty",
-    ],
-    valued: &[
-        "add-host",
-        "annotation",
-        "attach",
-        "blkio-weight",
-        "blkio-weight-device",
-        "cap-add",
-        "cap-drop",
-        "cgroup-parent",
-        "cgroupns",
-        "cidfile",
-        "cpu-count",
-        "cpu-percent",
-        "cpu-period",
-        "cpu-quota",
-        "cpu-rt-period",
-        "cpu-rt-runtime",
-        "cpu-shares",
-        "cpus",
-        "cpuset",
-        "cpuset-cpus",
-        "cpuset-mems",
-        "detach-keys",
-        "device",
-        "device-cgroup-rule",
-        "device-read-bps",
-        "device-read-iops",
-        "device-write-bps",
-        "device-write-iops",
-        "dns",
-        "dns-opt",
-        "dns-option",
-        "dns-search",
-        "domainname",
-        "entrypoint",
-        "env",
-        "env-file",
-        "expose",
-        "gpus",
-        "group-add",
-        "health-cmd",
-        "health-interval",
-        "health-retries",
-        "health-start-period",
-        "health-timeout",
-        "hostname",
-        "ip",
-        "ip6",
-        "ipc",
-        "isolation",
-        "kernel-memory",
-        "label",
-        "label-file",
-        "link",
-        "link-local-ip",
-        "log-driver",
-        "log-opt",
-        "lxc-conf",
-        "mac-address",
-        "memory",
-        "memory-reservation",
-        "memory-swap",
-        "memory-swappiness",
-        "mount",
-        "name",
-        "net",
-        "net-alias",
-        "network",
-        "network-alias",
-        "oom-score-adj",
-        "pid",
-        "pids-limit",
-        "platform",
-        "publish",
-        "pull",
-        "restart",
-        "runtime",
-        "security-opt",
-        "shm-size",
-        "stop-signal",
-        "stop-timeout",
-        "storage-opt",
-        "sysctl",
-        "tmpfs",
-        "ulimit",
-        "user",
-        "userns",
-        "uts",
-        "volume",
-        "volume-driver",
-        "volumes-from",
-        "workdir",
-    ],
-    letters: &[
-        ('P', "publish-all"),
-        ('a', "attach"),
-        ('c', "cpu-shares"),
-        ('d', "detach"),
-        ('e', "env"),
-        ('h', "hostname"),
-        ('i', "interactive"),
-        ('l', "label"),
-        ('m', "memory"),
-        ('p', "publish"),
-        ('q', "quiet"),
-        ('t', "tty"),
-        ('u', "user"),
-        ('v', "volume"),
-        ('w', "workdir"),
-    ],
-};
+/// Options that podman or cgroup v2 lacks, and without which a container still runs.
+#[rustfmt::skip]
+const DROPPED: &[&str] = &[
+    "cpu-count", "cpu-percent", "health-start-interval", "isolation", "kernel-memory", "link-local-ip",
+    "lxc-conf", "memory-swappiness", "oom-kill-disable", "runtime", "volume-driver",
+];
 
-/// Options without which a container runs as well here.
-const DROPPED: &[&str] =
-    &["isolation", "kernel-memory", "link-local-ip", "lxc-conf", "runtime", "volume-driver"];
+/// Options that also apply to the pull.
+#[rustfmt::skip]
+const PULL_OPTIONS: &[&str] = &[
+    "arch", "authfile", "decryption-key", "os", "platform", "quiet", "retry", "retry-delay", "tls-verify",
+    "variant",
+];
 
-/// Where the engine can write a container's output.
-const LOG_DRIVERS: &[&str] = &["journald", "json-file", "k8s-file", "none", "passthrough"];
+/// podman's name for a log driver, if it has the driver or an equivalent.
+pub fn log_driver(name: &str) -> Option<&str> {
+    match name {
+        "local" => Some("json-file"),
+        "" | "journald" | "json-file" | "k8s-file" | "none" | "passthrough" => Some(name),
+        _ => None,
+    }
+}
 
 /// What the engine understands of `--log-opt`.
-const LOG_OPTIONS: &[&str] = &["max-size", "path", "tag"];
+pub const LOG_OPTIONS: &[&str] = &["max-size", "path", "tag"];
 
 /// A container to make, and to start if `run` was said.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,8 +59,12 @@ pub struct Place<'a> {
 
 impl Run {
     /// Reads the words after `run` or `create`.
-    pub fn read(words: &[String]) -> Self {
-        let (given, rest) = TABLE.split(words);
+    /// Relative bind mounts start at the directory `cwd`.
+    ///
+    /// # Errors
+    /// An option that is unknown or has a bad value.
+    pub fn read(words: &[String], cwd: &str) -> Result<Self, String> {
+        let (given, rest) = tables::RUN.parse(words)?;
         let mut run = Self { options: Vec::new(), rest: rest.to_vec(), links: Vec::new(), notes: Vec::new() };
         let has_foreign_log = given.iter().any(is_foreign_log);
         for option in given {
@@ -184,13 +74,66 @@ impl Run {
                 "link" => run.links.push(Link::read(value)),
                 name if DROPPED.contains(&name) => run.note(&option),
                 "log-driver" if is_foreign_log(&option) => run.note(&option),
+                "log-driver" => run.set("log-driver", log_driver(value).unwrap_or(value)),
+                "log-opt" if log_option == "max-file" && !has_foreign_log => {
+                    let count = crate::log::max_files(value.trim_start_matches("max-file="))?;
+                    run.set("annotation", format!("{}={count}", spec::LOG_FILES));
+                }
+                "domainname" => run.set("annotation", format!("{}={value}", spec::DOMAIN_NAME)),
+                "use-api-socket" if option.is_on("use-api-socket") => {
+                    run.set("volume", "/run/docker.sock:/var/run/docker.sock");
+                }
+                "use-api-socket" => {}
+                "volume" if value.starts_with('.') => run.set("volume", format!("{cwd}/{value}")),
                 "log-opt" if has_foreign_log || !LOG_OPTIONS.contains(&log_option) => run.note(&option),
                 "cpuset" => run.options.push(Opt { name: "cpuset-cpus".into(), ..option }),
                 "net-alias" => run.options.push(Opt { name: "network-alias".into(), ..option }),
                 _ => run.options.push(option),
             }
         }
-        run
+        Ok(run)
+    }
+
+    fn set(&mut self, name: &str, value: impl Into<String>) {
+        self.options.push(Opt::new(name, value));
+    }
+
+    /// Removes the bind mounts of a host path.
+    pub fn drop_mount(&mut self, source: &str) {
+        let prefix = format!("--volume={source}:");
+        self.options.retain(|option| !option.word().starts_with(&prefix));
+    }
+
+    /// Whether it is restarted when it exits.
+    pub fn has_restart_policy(&self) -> bool {
+        self.value("restart").is_some_and(|policy| !["", "no", "never"].contains(&policy))
+    }
+
+    /// The working directory, if one is specified and it is not on a volume.
+    pub fn workdir_in_image(&self) -> Option<&str> {
+        let workdir = self.value("workdir").filter(|workdir| workdir.starts_with('/'))?;
+        let volumes = self.options.iter().filter(|option| option.name == "volume");
+        let mut targets = volumes.filter_map(|volume| volume.value.as_deref()?.split(':').take(2).last());
+        (!targets.any(|target| Path::new(workdir).starts_with(target))).then_some(workdir)
+    }
+
+    /// podman's command line to pull `image` for this container.
+    pub fn pull_words(&self, image: &str) -> Vec<String> {
+        let applies = |option: &&Opt| PULL_OPTIONS.contains(&option.name.as_str());
+        let options: Vec<Opt> = self.options.iter().filter(applies).cloned().collect();
+        options::join("pull", &options, &["--".to_owned(), image.to_owned()])
+    }
+
+    /// podman's command line to start the created container `id` as `run` would.
+    pub fn start_words(&self, id: &str, place: Place) -> Vec<String> {
+        let mut options = Vec::new();
+        if place.is_main || !self.is_detached() {
+            let applies =
+                |option: &&Opt| ["detach-keys", "interactive", "sig-proxy"].contains(&&*option.name);
+            options.push(Opt::new("attach", "true"));
+            options.extend(self.options.iter().filter(applies).cloned());
+        }
+        options::join("start", &options, &[id.to_owned()])
     }
 
     fn note(&mut self, option: &Opt) {
@@ -199,15 +142,15 @@ impl Run {
 
     /// The image that it is made from; `None` if none was named.
     pub fn image(&self) -> Option<&str> {
-        self.rest.first().map(String::as_str)
+        self.rest.first().map(String::as_str).filter(|_| !self.is_on("rootfs") && !self.is_on("help"))
     }
 
     fn value(&self, name: &str) -> Option<&str> {
-        self.options.iter().rev().find(|option| option.name == name)?.value.as_deref()
+        options::value(&self.options, name)
     }
 
     fn is_on(&self, name: &str) -> bool {
-        self.options.iter().any(|option| option.is_on(name))
+        options::is_on(&self.options, name)
     }
 
     /// Its name, if it was given one.
@@ -246,7 +189,12 @@ impl Run {
         if place.replaces {
             words.push("--replace".to_owned());
         }
-        let is_kept = |option: &&Opt| option.name != "pull" && !(place.is_main && option.name == "detach");
+        let is_kept = |option: &&Opt| match option.name.as_str() {
+            "pull" => false,
+            "detach" => verb == "run" && !place.is_main,
+            "detach-keys" | "sig-proxy" => verb == "run",
+            _ => true,
+        };
         words.extend(self.options.iter().filter(is_kept).map(Opt::word));
         words.extend(linked);
         // The image was brought before.
@@ -258,7 +206,7 @@ impl Run {
 }
 
 fn is_foreign_log(option: &Opt) -> bool {
-    option.name == "log-driver" && !LOG_DRIVERS.contains(&option.value.as_deref().unwrap_or_default())
+    option.name == "log-driver" && log_driver(option.value.as_deref().unwrap_or_default()).is_none()
 }
 
 #[cfg(test)]
@@ -268,7 +216,7 @@ mod tests {
     const UNIT: Place = Place { cgroup: "/u", is_main: false, replaces: false };
 
     fn read(line: &str) -> Run {
-        Run::read(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        Run::read(&crate::words(line), "/cwd").expect(line)
     }
 
     #[test]
@@ -280,7 +228,10 @@ mod tests {
             ("-c 512 -lxc-conf=a=b -h web img",   "--cpu-shares=512 --hostname=web -- img"),
             ("--log-driver=syslog --log-opt syslog-address=x img", "-- img"),
             ("--log-driver=json-file --log-opt max-file=2 --log-opt max-size=1m img",
-             "--log-driver=json-file --log-opt=max-size=1m -- img"),
+             "--log-driver=json-file --annotation=proa.log-files=2 --log-opt=max-size=1m -- img"),
+            ("--health-start-interval 1s --memory-swappiness 0 --oom-kill-disable img", "-- img"),
+            ("--pod p1 --replace img",            "--pod=p1 --replace -- img"),
+            ("-v ./new:/x --log-driver local img", "--volume=/cwd/./new:/x --log-driver=json-file -- img"),
             ("--net host --cpuset=0 img",         "--net=host --cpuset-cpus=0 -- img"),
         ];
         for (line, want) in cases {
@@ -318,5 +269,19 @@ mod tests {
         assert_eq!(read("--rm --name=web img").passing_name(), Some("web"));
         assert_eq!(read("--name=web img").passing_name(), None);
         assert_eq!(read("--rm=false --name=web img").passing_name(), None);
+    }
+
+    #[test]
+    fn the_value_of_an_unknown_option_is_never_the_image() {
+        #[rustfmt::skip]
+        let cases = [
+            ("--odd value img",          "unknown flag: --odd"),
+            ("-dZ value img",            "unknown flag: -Z"),
+            ("--name",                   "flag needs an argument: --name"),
+            ("--log-opt max-file=0 img", "invalid log option max-file=0: expected a number from 1 to 1000"),
+        ];
+        for (line, want) in cases {
+            assert_eq!(Run::read(&crate::words(line), "/"), Err(want.to_owned()));
+        }
     }
 }

@@ -27,6 +27,15 @@ pub fn has_image(images: &[Value], candidates: &[String]) -> bool {
     images.iter().flat_map(names).any(|name| candidates.iter().any(|candidate| candidate == name))
 }
 
+/// The layers of the image that has one of these names, from the top down.
+pub fn layers_of<'a>(images: &'a [Value], layers: &'a [Value], candidates: &[String]) -> Vec<&'a str> {
+    let image = images.iter().find(|image| has_image(std::slice::from_ref(image), candidates));
+    let parent = |id: &&str| layers.iter().find(|layer| layer["id"] == *id)?["parent"].as_str();
+    std::iter::successors(image.and_then(|image| image["layer"].as_str()), parent)
+        .take(layers.len())
+        .collect()
+}
+
 /// Whether a container has this name, or an id that begins so.
 pub fn has_container(containers: &[Value], name: &str) -> bool {
     let name = name.trim_start_matches('/');
