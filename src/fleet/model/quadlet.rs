@@ -14,6 +14,8 @@ const OTHERS: [&str; 7] = ["artifact", "build", "image", "kube", "network", "pod
 /// The options of `[Unit]` that name other units, which may be `.container` files as well.
 const DEPENDENCIES: [&str; 9] =
     ["After", "Before", "BindsTo", "Conflicts", "PartOf", "Requires", "Requisite", "Upholds", "Wants"];
+/// The image's program that pulls as `docker run` does.
+const PULL: &str = "/usr/lib/proa/pull-image";
 /// How a file begins that the generator made.
 const MARK: &str = "# Made by podman of ";
 
@@ -49,7 +51,78 @@ pub fn check_ending(ending: &str, name: &UnitName, file: Option<&UnitFile>) -> R
     if file.values("Container", "ServiceName").next().is_some() {
         return Err("ServiceName= is not supported: the unit is named after its file");
     }
+    if file.options().iter().any(refers_to_quadlet_file) {
+        return Err("Image=, Mount=, Network=, Pod= and Volume= cannot refer to another Quadlet file; \
+             specify the name of the image, network or volume");
+    }
     Ok(())
+}
+
+/// Whether the generator would look for another file to resolve this option.
+fn refers_to_quadlet_file(option: &UnitOption) -> bool {
+    let value = option.value.trim_matches('"');
+    let first = value.split(':').next().unwrap_or_default();
+    let source = value.split(',').find_map(|part| part.strip_prefix("source=").or(part.strip_prefix("src=")));
+    let (name, endings): (&str, &[&str]) = match (option.section.as_str(), option.name.as_str()) {
+        ("Container", "Image") => (value, &[".image", ".build"]),
+        ("Container", "Mount") => (source.unwrap_or_default(), &[".volume", ".image"]),
+        ("Container", "Network") => (first, &[".network", ".container"]),
+        ("Container", "Pod") => (value, &[".pod"]),
+        ("Container", "Volume") => (first, &[".volume"]),
+        _ => return false,
+    };
+    !name.starts_with('/') && endings.iter().any(|ending| name.ends_with(ending))
+}
+
+/// Adapts the generated service, which calls podman directly, to the machine.
+fn integrate(file: &UnitFile) -> Vec<UnitOption> {
+    let option = |parts: [&str; 3]| {
+        let [section, name, value] = parts.map(str::to_owned);
+        UnitOption { section, name, value }
+    };
+    let mut options = file.options().to_vec();
+    // It sets up the default network and the mirrors.
+    options.push(option(["Unit", "After", "docker.service"]));
+    if file.values("Service", "User").last().is_some_and(|user| !["", "root", "0"].contains(&user)) {
+        return options;
+    }
+    // This pull frees disk space and is safe against power failures. If it fails, podman reports why.
+    let last = |name| file.values("X-Container", name).last();
+    let flags = [
+        " --arch",
+        " --authfile",
+        " --module",
+        " --os",
+        " --platform",
+        " --root",
+        " --tls-verify",
+        " --variant",
+    ];
+    let is_special =
+        file.values("Service", "ExecStart").any(|line| flags.iter().any(|flag| line.contains(flag)))
+            || file.values("X-Container", "PodmanArgs").any(|line| line.contains("--pull"));
+    let is_plain = |text: &&str| !text.is_empty() && !text.contains([' ', '\t', '"', '\'', '\\', ';']);
+    if let Some(image) = last("Image").filter(|_| !is_special).filter(is_plain) {
+        let policy = last("Pull").filter(is_plain).unwrap_or("missing");
+        options.push(option(["Service", "ExecStartPre", &format!("-{PULL} {policy} {image}")]));
+    }
+    // Each command would get a mount namespace of its own, in which it cannot clean up after the others.
+    let is_sandbox = |option: &UnitOption| {
+        let name = option.name.as_str();
+        option.section == "Service"
+            && (name.starts_with("Private") || name.starts_with("Protect") || name.ends_with("Paths"))
+    };
+    if options.iter().any(is_sandbox) {
+        for option in
+            options.iter_mut().filter(|option| option.section == "Service" && option.name.starts_with("Exec"))
+        {
+            let at = usize::from(option.value.starts_with('-'));
+            if ["/usr/bin/podman ", PULL].iter().any(|program| option.value[at..].starts_with(program)) {
+                option.value.insert_str(at, "+/usr/bin/nsenter -t 1 -m -- ");
+            }
+        }
+    }
+    options
 }
 
 /// What the generator is given to read.
@@ -81,7 +154,7 @@ pub fn source(file: &UnitFile) -> String {
 pub fn service(origin: UnitHash, printed: &str, folder: &str) -> Result<String, String> {
     // The first line is `---web.service---`.
     let text = printed.split_once("---\n").map_or("", |(_, text)| text);
-    let mut options = UnitFile::parse(text).map_err(|error| error.to_string())?.options().to_vec();
+    let mut options = integrate(&UnitFile::parse(text).map_err(|error| error.to_string())?);
     // That file is gone by now, and systemd would ask for a reload for ever.
     options.retain(|option| option.name != "SourcePath");
     if options.iter().any(|option| option.value.contains(folder)) {
@@ -146,6 +219,10 @@ mod tests {
             ("container", "[Service]\nExecStart=/bin/a\n",            "a .container file must have"),
             ("container", "[Container]\nImage=a\nServiceName=b\n",    "ServiceName= is not supported"),
             ("container", "",                                         ""),
+            ("container", "[Container]\nNetwork=d.network\n",         "Image=, Mount="),
+            ("container", "[Container]\nVolume=d.volume:/v\n",        "Image=, Mount="),
+            ("container", "[Container]\nMount=src=d.volume,dst=/v\n", "Image=, Mount="),
+            ("container", "[Container]\nVolume=/d.volume:/v\n",       ""),
             ("volume",    "",                                         ".container is the only supported"),
             ("pod",       "[Pod]\nPublishPort=80:80\n",               ".container is the only supported"),
             ("network",   "[Service]\nExecStart=/bin/a\n",            ""),
@@ -183,6 +260,8 @@ mod tests {
         let wanted = file("[Container]\nImage=a\n").hash();
         let made = service(wanted, PRINTED, FOLDER).unwrap();
         assert!(made.contains("\n[Service]\nType=notify\nExecStart=/usr/bin/podman run"), "{made}");
+        assert!(made.contains("\nAfter=docker.service\n"), "{made}");
+        assert!(made.contains("\nExecStartPre=-/usr/lib/proa/pull-image missing a\n"), "{made}");
         assert!(!made.contains("SourcePath"), "{made}");
         assert_eq!(origin(&made), Some(wanted));
         let changed = made.replace("notify", "simple");
