@@ -11,6 +11,7 @@ mod containers_power;
 mod copied_disk;
 mod degraded;
 mod demo;
+mod docker_compat;
 mod exec;
 mod image_cleanup;
 mod install;

@@ -43,7 +43,7 @@ law() { # text command wanted
 
 state() { systemctl show --value --property=ActiveState "$unit"; }
 # Where the container's processes are, by unit.
-owner() { processes | sed 's,$,/cgroup,' | xargs cat | sed 's,.*/\([a-z]*\.service\)/.*,\1,' | sort -u; }
+owner() { processes | sed 's,$,/cgroup,' | xargs grep -h ^0:: | sed 's,.*/\([a-z]*\.service\)/.*,\1,' | sort -u; }
 
 docker history tools >/dev/null 2>&1 || tar -c -C / usr/bin/busybox | docker import - tools >/dev/null
 
