@@ -8,10 +8,11 @@
 //! that nobody has published, or the answer of a program, something plain stands in for that.
 //! An instance of a template is called 1, or by the machine's id if the author calls it so.
 //!
-//! A unit has started when it is active and its container, if it has one, runs for it. Authors
-//! had several machines: some units ask for different metadata, or for the same port. Those that
-//! did not start beside the others are started again when the others have left. Units that ask
-//! for something that only their author has are not started; they are printed with what it is.
+//! A unit has started when it is active, its container (if any) runs in its cgroup, and its journal
+//! reports no missing program, option or host name. Authors had several machines: some units ask for
+//! different metadata, or for the same port. Those that did not start beside the others are started
+//! again when the others have left. Every unit is tried. One that fails is excused if it asks for
+//! something that only its author has, and is printed with both the excuse and the failure.
 
 use crate::unit_bench::{Bench, Found};
 use crate::unit_folder;
@@ -19,8 +20,7 @@ use crate::unit_folder::Folder;
 use proa_test_support::prerequisites::has_image;
 use std::{collections::BTreeMap, env, fmt, path::PathBuf};
 
-/// The part of the units that must start, in percent. Those that ask for something that only
-/// their author has do not count.
+/// The part of the units that must start, in percent. Excused failures do not count.
 const MOST_START: usize = 95;
 
 /// How often the units of a folder are started: those that exclude each other one after the
@@ -98,10 +98,10 @@ impl Count {
     ) {
         for unit in folder.units.iter().filter(|unit| !unit.is_stand_in) {
             let name = &unit.name;
-            let (mark, text) = match (outside.get(name), results.get(name)) {
-                (None, Some(Found::Active)) => ("active", String::new()),
-                (None, Some(found)) => ("FAILED", found.to_string()),
-                (reason, _) => ("outside", format!(": {}", reason.map_or("", String::as_str))),
+            let (mark, text) = match (outside.get(name), &results[name]) {
+                (_, Found::Active) => ("active", String::new()),
+                (None, found) => ("FAILED", found.to_string()),
+                (Some(reason), found) => ("outside", format!(" ({reason}){found}")),
             };
             let apart = if unit.runs_container() { "" } else { " (no docker run)" };
             println!("  {mark:8} {name}{apart}{text}");
@@ -144,8 +144,15 @@ fn unit_files_run_as_they_were_written() {
         let outside = folder.outside();
         bench.note(&format!("{}: {} units", folder.name, folder.units.len()));
         let names: Vec<String> = folder.units.iter().map(|unit| unit.name.clone()).collect();
-        let names: Vec<String> = names.into_iter().filter(|name| !outside.contains_key(name)).collect();
-        let results = if names.is_empty() { BTreeMap::new() } else { try_folder(&mut bench, &folder, names) };
+        // Separately, so that a unit that cannot work does not take the port or name of one that can.
+        let (doubtful, others): (Vec<_>, Vec<_>) =
+            names.into_iter().partition(|name| outside.contains_key(name));
+        let mut results = BTreeMap::new();
+        for names in [others, doubtful].into_iter().filter(|names| !names.is_empty()) {
+            for (name, found) in try_folder(&mut bench, &folder, names) {
+                results.entry(name).or_insert_with(|| found.clone()).improve(&found);
+            }
+        }
         count.add(&folder, &outside, &results);
         left.extend(bench.take_left().into_iter().map(|line| format!("{}: {line}", folder.name)));
         bench.note(&count.to_string());

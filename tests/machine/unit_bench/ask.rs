@@ -22,7 +22,30 @@ grep -o '/var/lib/containers/storage/overlay/[^ ]*/merged' /proc/mounts | sed 's
 /// Makes room for the next folder.
 const REMOVE_ALL: &str = "docker rm -f -v $(docker ps -aq) >/dev/null";
 
+/// Messages after which a unit stays active with an empty value, as in `--ip=$(hostname -i)`.
+const COMPLAINTS: [&str; 7] = [
+    ": not found",
+    "command not found",
+    "unrecognized option",
+    "invalid option",
+    "unknown flag",
+    "lookup failure",
+    "<no value>",
+];
+
+fn find_complaint(journal: &str) -> Option<&str> {
+    journal.lines().find(|line| COMPLAINTS.iter().any(|complaint| line.contains(complaint)))
+}
+
 impl Bench {
+    /// The first line of a unit's journal that shows that the machine lacks something.
+    pub(super) fn complaint(&self, name: &str) -> Option<String> {
+        match self.fleetctl(&["journal", "--lines=1000", "--output=cat", name]) {
+            Ok(journal) => find_complaint(&journal).map(str::to_owned),
+            Err(why) => Some(format!("cannot read the journal: {why}")),
+        }
+    }
+
     /// Runs a shell script on the machine, as a unit, and returns what it printed.
     pub fn ask(&mut self, script: &str) -> Vec<String> {
         self.asked += 1;
@@ -95,5 +118,18 @@ impl Bench {
         let (_, _, body) = http(&self.fleet.endpoint, "GET", &path, "", b"");
         let unit: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         unit["reason"].as_str().unwrap_or("nobody says why").to_owned()
+    }
+}
+
+#[test]
+fn a_journal_shows_what_the_machine_lacks() {
+    let harmless = "Error: No such container: web\nError:  100: Key not found (/web) [7]\n";
+    assert_eq!(find_complaint(harmless), None);
+    for line in [
+        "sh: line 1: dig: command not found",
+        "base64: unrecognized option '--decode'",
+        "hostname: a: Host name lookup failure",
+    ] {
+        assert_eq!(find_complaint(&format!("{harmless}{line}\nStarted.")), Some(line));
     }
 }

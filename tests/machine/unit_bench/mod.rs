@@ -241,7 +241,9 @@ impl Bench {
         for name in &words[2..] {
             let is_active = self.runs(folder, name, &states);
             let result = match states.get(*name) {
-                Some(_) if is_active => Found::Active,
+                Some(state) if is_active => {
+                    self.complaint(name).map_or(Found::Active, |line| Found::Bad(state.clone(), line))
+                }
                 Some(state) => Found::Bad(state.clone(), self.last_words(name)),
                 None => Found::Unplaced(self.obstacle(name)),
             };

@@ -16,15 +16,11 @@ use std::{
 };
 
 /// The units that a machine has by itself, by the names that they had on CoreOS.
-const OF_THE_MACHINE: &[&str] = &[
-    "docker.service",
-    "docker.socket",
-    "etcd.service",
-    "etcd2.service",
-    "flanneld.service",
-    "fleet.service",
-    "fleet.socket",
-];
+const OF_THE_MACHINE: &[&str] =
+    &["docker.service", "docker.socket", "etcd.service", "etcd2.service", "fleet.service", "fleet.socket"];
+
+/// Units of CoreOS that the image lacks. They get no stand-in, and a unit that needs one has no excuse.
+const MISSING: &[&str] = &["flanneld.service"];
 
 /// What a unit asks of its machine, by the names of today and of before.
 const METADATA: &[&str] = &["MachineMetadata", "X-ConditionMachineMetadata"];
@@ -84,7 +80,9 @@ impl Unit {
     pub fn needs(&self) -> impl Iterator<Item = &str> {
         let keys = &["Requires", "BindsTo", "Requisite", "MachineOf", "X-ConditionMachineOf"];
         let names = self.values(keys).flat_map(str::split_whitespace);
-        names.filter(|name| !OF_THE_MACHINE.contains(name) && !name.ends_with(".target"))
+        names.filter(|name| {
+            !OF_THE_MACHINE.contains(name) && !MISSING.contains(name) && !name.ends_with(".target")
+        })
     }
 }
 

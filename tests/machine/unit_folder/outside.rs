@@ -27,10 +27,6 @@ impl Folder {
         if let Some(missing) = unit.needs().find(|name| self.unit(name).is_none()) {
             return Some(format!("needs {missing}, which is not among these files"));
         }
-        // `host:/folder`, a server's.
-        if let Some(disk) = unit.values(&["What"]).find(|what| what.contains(":/")) {
-            return Some(format!("mounts {disk}, which its author has"));
-        }
         if unit.lines.iter().any(|(key, value)| key.starts_with("Exec") && ends_in_quotes(value)) {
             return Some("has a quote that nothing closes, so systemd refuses the file".to_owned());
         }
@@ -46,14 +42,8 @@ impl Folder {
         if let Some(name) = self.missing_container(unit) {
             return Some(format!("needs a container {name}, which no unit makes where it runs"));
         }
-        if unit.lines.iter().any(|(_, value)| wants_company(value)) {
-            return Some("ends unless the cluster has a second machine".to_owned());
-        }
         if let Some(name) = self.missing_helper(unit) {
             return Some(format!("calls a program in a container {name}, which no other unit makes"));
-        }
-        if unit.values(&["ExecStartPost"]).any(|line| line.contains("curl ") && line.contains("|grep ")) {
-            return Some("waits for an answer that only its program gives".to_owned());
         }
         let is_loader = |word: &&str| ["wget", "curl", "build"].iter().any(|tool| word.ends_with(tool));
         let is_far = |word: &&&str| word.starts_with("https://") || word.starts_with("github.com/");
@@ -80,11 +70,6 @@ fn ends_in_quotes(value: &str) -> bool {
         }
     }
     open.is_some()
-}
-
-/// Whether a script ends if there is no machine beside its own.
-fn wants_company(value: &str) -> bool {
-    value.contains("set -e;") && value.contains("grep -v $COREOS_PRIVATE_IPV4)")
 }
 
 /// Whether a command has `docker login` without the name of a registry.
@@ -141,9 +126,9 @@ mod tests {
             ("p", "[Service]\nExecStart=/usr/bin/docker run -name p x\n[X-Fleet]\nMachineMetadata=a=2 a=1", ""),
             ("q", "[Service]\nExecStart=/usr/bin/docker run --name q x\n[X-Fleet]\nMachineMetadata=a=2", ""),
             ("r", "[Service]\nExecStartPre=/bin/sh -c 'docker exec $(docker ps | grep db | cut -f1) a'\nExecStart=/usr/bin/docker run --name db-2 x", "calls a program in a container db, which no other unit makes"),
-            ("t", "[Service]\nExecStart=/bin/sh -c 'set -e; O=$(etcdctl ls /n | grep -v $COREOS_PRIVATE_IPV4); a'", "ends unless the cluster has a second machine"),
+            ("t", "[Mount]\nWhat=server:/data\nType=nfs", ""),
             ("s", "[Service]\nExecStartPre=/usr/bin/docker exec p a", ""),
-            ("g2", "[Service]\nExecStartPost=/bin/sh -c 'until curl http://a|grep b; do sleep 1; done'", "waits for an answer that only its program gives"),
+            ("u", "[Unit]\nRequires=flanneld.service", ""),
             ("f", "[Service]\nExecStart=/bin/sh -c 'wget https://example.com/x; ./x'", "fetches https://example.com/x"),
         ];
         let read = |(name, text, _): &(&str, &str, &str)| {
