@@ -91,6 +91,8 @@ fn destination_nat(table: &mut Table, state: &State) {
         "iifname \"{VETH}*\" ip daddr vmap @services",
         "iifname \"{VETH}*\" jump store",
         "iifname {FLANNEL} jump store",
+        // podman's own DNS server, at the address of its bridge.
+        "iifname \"podman*\" th dport 53 fib daddr . iif type local accept",
         "fib daddr type local goto published",
     ];
     table.base_chain("nat-prerouting", "nat hook prerouting priority -105", prerouting);
