@@ -22,6 +22,7 @@ mod networks;
 mod protection;
 mod release_typed;
 mod replicas;
+mod service_network;
 mod services;
 mod services_benchmark;
 mod stacks;

@@ -216,6 +216,11 @@ impl Machine {
         }
     }
 
+    /// The path at which the test can open a file of the machine.
+    pub fn host_path(&self, path: &str) -> PathBuf {
+        format!("/proc/{}/root{path}", self.systemd).into()
+    }
+
     /// Writes a file in the machine, and creates its directory.
     pub fn write(&self, path: &str, content: impl AsRef<[u8]>) {
         let mut command = self.command(r#"mkdir -p "$(dirname "$0")" && cat >"$0""#);
@@ -259,7 +264,7 @@ fn remove_group(group: &Path) {
 }
 
 /// Whether the host's kernel can create WireGuard interfaces.
-fn has_wireguard() -> bool {
+pub fn has_wireguard() -> bool {
     let probe = ["--net", "ip", "link", "add", "probe", "type", "wireguard"];
     Command::new("unshare").args(probe).output().unwrap().status.success()
 }
