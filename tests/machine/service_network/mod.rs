@@ -2,6 +2,7 @@
 
 mod encryption;
 mod replica;
+mod scale;
 
 use std::{
     collections::BTreeSet,

@@ -22,7 +22,11 @@ pub fn prepare(machine: &Machine) {
     let script =
         "#!/bin/sh\nsleep ${QUERY_STRING:-0}\nprintf 'Content-Type: text/plain\\r\\n\\r\\n%s' $REMOTE_ADDR\n";
     machine.write("/var/cgi/client", script);
-    machine.ask("chmod +x /var/cgi/client; systemctl start netd");
+    let server =
+        "#!/bin/sh\nprintf $UNIT >/www/index.html; truncate -s 10000000 /www/large; trap 'exit 0' TERM
+                  httpd -f -p 0.0.0.0:80 -h /www & wait";
+    machine.write("/var/cgi/serve", server);
+    machine.ask("chmod +x /var/cgi/*; systemctl start netd");
 }
 
 /// A web server on port 80. `/` is its unit's name, `/large` has 10 MB, and `/cgi-bin/client?N` is the
@@ -38,18 +42,13 @@ impl Replica {
     pub fn start(machine: &Machine, unit: &str, network: &Value) -> Self {
         let instance = json!({
             "stack": unit.split('-').next(), "service": unit.split('@').next(), "slot": 1, "network": network,
-            "image": "busybox", "pull": "never", "options": ["--volume=/var/cgi:/www/cgi-bin"],
+            "image": "busybox", "pull": "never",
+            "options": ["--volume=/var/cgi:/www/cgi-bin", "--entrypoint=/www/cgi-bin/serve", format!("--env=UNIT={unit}")],
         });
         let options = container_unit::run(&serde_json::from_value(instance).unwrap());
         let lines =
             options.iter().map(|option| format!("[{}]\n{}={}\n", option.section, option.name, option.value));
         machine.write(&format!("/run/systemd/system/{unit}.service"), lines.collect::<String>());
-        let script = format!(
-            "printf {unit} >/www/index.html; truncate -s 10000000 /www/large; trap exit TERM
-             httpd -f -p 0.0.0.0:80 -h /www & wait"
-        );
-        let confidential = json!({ "command": ["sh", "-c", script] });
-        machine.write(&format!("/run/fleet/secrets/{unit}.service/_container"), confidential.to_string());
         machine.ask(&format!("timeout 100 systemctl start {unit}"));
         let address = machine.ask(&format!("netd status | awk '/^{unit}.service/ {{ printf $2 }}'"));
         machine.wait_for(&format!("busybox wget -qO- {address}"));
