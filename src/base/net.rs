@@ -88,8 +88,9 @@ pub fn choose(locals: &[Local], cluster: Option<Network>, interface: &str) -> Ip
     let global_v4 = |a: &IpAddr| matches!(a, IpAddr::V4(v4) if !v4.is_loopback() && !v4.is_link_local());
     let global_v6 =
         |a: &IpAddr| matches!(a, IpAddr::V6(v6) if !v6.is_loopback() && !v6.is_unicast_link_local());
-    // Every machine with containers has the same one there.
-    let locals: Vec<&Local> = locals.iter().filter(|local| !local.interface.starts_with("docker0")).collect();
+    // The addresses of container networks do not identify the machine.
+    let is_internal = |name: &str| name.starts_with("docker0") || name.starts_with("proa-");
+    let locals: Vec<&Local> = locals.iter().filter(|local| !is_internal(&local.interface)).collect();
     let find = |wanted: &dyn Fn(&IpAddr) -> bool| locals.iter().map(|l| l.address).find(|a| wanted(a));
     // An address may have a label behind the name: `eth0:dhcp`.
     let is_its = |local: &&&Local| local.interface.split(':').next() == Some(interface);
@@ -210,7 +211,8 @@ mod tests {
     fn the_cluster_network_is_told_first() {
         let cluster = Some("10.77.0.0/16".parse().unwrap());
         #[rustfmt::skip]
-        let cases: [(&[&str], Option<Network>, &str); 11] = [
+        let cases: [(&[&str], Option<Network>, &str); 12] = [
+            (&["10.213.4.1%proa-vxlan", "fd00::1%eth1"], None,  "fd00::1"),
             (&["172.17.42.1%docker0", "10.0.0.1%eth1"], None,   "10.0.0.1"),
             (&["172.17.42.1%docker0", "172.17.0.1%docker0-stay"], None, "127.0.0.1"),
             (&["127.0.0.1", "10.0.2.15", "10.77.1.2"], cluster, "10.77.1.2"),
