@@ -33,7 +33,7 @@ struct ClusterArguments {
     /// number of machines, from 1 to 9 (default 3)
     #[argh(option, default = "3")]
     machines: u8,
-    /// Compose file or unit file to deploy (default: a web application with a database)
+    /// the Compose file or unit file to deploy (default: a web application with a database)
     #[argh(option, default = "place::demo()")]
     unit: PathBuf,
     /// directory of the image (default: the installed image, or build)
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         Command::Cluster(arguments) => cluster(arguments),
         Command::One(arguments) => one(&arguments),
     };
-    result.unwrap_or_else(|error| cli::fail(place::name(), &*error))
+    result.unwrap_or_else(|error| cli::fail(&place::name(), &*error))
 }
 
 /// What was typed. Help goes to standard output, what is wrong to standard error on one line.

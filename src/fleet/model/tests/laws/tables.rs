@@ -66,7 +66,7 @@ fn units_are_listed_as_fleet_lists_them() {
     assert_eq!(text, "1c6fb6f3684bafb0c173d8b8b957ceff031180c1\t0123456789abcdef0123456789abcdef\tloaded\n");
     assert_eq!(
         list_units(&states, &[], "unit,nonsense", SHORT).unwrap_err().to_string(),
-        "Invalid key in output format: \"nonsense\"; valid fields are active,hash,load,machine,sub,unit"
+        "Invalid key in output format: \"nonsense\"; valid fields are active,hash,load,machine,restarts,sub,unit"
     );
     assert!(list_units(&states, &[], "", SHORT).is_err());
 }

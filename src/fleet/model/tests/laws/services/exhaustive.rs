@@ -209,8 +209,7 @@ fn explore(sizes: RangeInclusive<u128>, kinds: &[Kind]) {
             });
         }
     }
-    println!("{runs} runs");
-    assert!(runs > 500);
+    assert!(runs > 500, "only {runs} runs");
 }
 
 fn changes(kind: Kind) -> impl Iterator<Item = Change> {
