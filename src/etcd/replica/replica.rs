@@ -319,7 +319,10 @@ impl Replica {
         // removal was committed: that is not left to memory.
         let changes_members = committed.iter().any(|entry| entry.entry_type != EntryType::EntryNormal);
         output.committed.extend(committed);
-        let now = ready.take_messages();
+        // A sole voter becomes leader without waiting for its disk. If it replicated to a learner and then
+        // crashed, it would lead the same term again and write other entries at the same positions.
+        let (now, mut bound): (Vec<_>, Vec<_>) =
+            ready.take_messages().into_iter().partition(|message| message.term <= self.durable_term);
         self.pass_on(now, output);
         let needs_write = ready.must_sync() || changes_members;
         if needs_write {
@@ -336,7 +339,8 @@ impl Replica {
             });
         }
         let later = ready.take_persisted_messages();
-        let (free, bound) = later.into_iter().partition(|message| self.is_free(message));
+        let (free, later): (_, Vec<_>) = later.into_iter().partition(|message| self.is_free(message));
+        bound.extend(later);
         self.pass_on(free, output);
         self.held.push_back(Held { number, needs_write, messages: bound });
         self.raw.advance_append_async(ready);

@@ -323,6 +323,13 @@ fn who_votes_alone_reads_what_its_learner_has_answered() {
     assert!(outcome.is_ok() && world.counts.answers > 100);
 }
 
+/// In this plan, the only voter restarts twice while its log is stalled and a learner is running.
+#[test]
+fn a_sole_voter_replicates_nothing_before_its_term_is_durable() {
+    let result = run(&plan_of(87_808_370_910_735, None), None, false);
+    assert_eq!(result.map(drop).map_err(|failure| failure.law), Ok(()));
+}
+
 /// A member is off while another joins and takes the lead.
 #[test]
 fn who_was_off_when_the_leader_joined_catches_up() {
