@@ -18,9 +18,15 @@ pub fn socket<'a>(host: &'a str, context: &str) -> Result<Option<&'a str>, Strin
     }
     match host.strip_prefix("unix://") {
         Some(path) => Ok(Some(path).filter(|path| !path.is_empty() && !SOCKETS.contains(path))),
-        None if host.is_empty() => Ok(None),
+        None if host.is_empty() || is_own_tcp_port(host) => Ok(None),
         None => Err(format!("cannot connect to {host:?}: -H and DOCKER_HOST support only unix://PATH")),
     }
+}
+
+/// Whether this is one of Docker's standard ports on this machine. Any other port may be a tunnel.
+fn is_own_tcp_port(host: &str) -> bool {
+    let parts = host.trim_start_matches("tcp://").rsplit_once(':');
+    matches!(parts, Some(("" | "localhost" | "127.0.0.1" | "0.0.0.0" | "[::1]", "2375" | "2376" | "4243")))
 }
 
 /// Whether a process has restrictions that PID 1 does not have, by their `/proc/PID/status`.
@@ -118,9 +124,10 @@ mod tests {
     #[test]
     fn another_daemon_is_never_this_machine() {
         assert_eq!(socket("", "default"), Ok(None));
+        assert_eq!(socket("tcp://127.0.0.1:2375", ""), Ok(None));
         assert_eq!(socket("unix:///run/docker.sock", ""), Ok(None));
         assert_eq!(socket("unix:///tmp/docker.sock", ""), Ok(Some("/tmp/docker.sock")));
-        for (host, context) in [("other", ""), ("tcp://127.0.0.1:2375", ""), ("ssh://a", ""), ("", "prod")] {
+        for (host, context) in [("other", ""), ("tcp://127.0.0.1:9999", ""), ("ssh://a", ""), ("", "prod")] {
             assert!(socket(host, context).is_err(), "{host} {context}");
         }
     }
