@@ -10,6 +10,11 @@ ip route replace default via "$gateway"
 
 mount --make-rprivate /
 mkdir -p "$dir/root" "$dir/disk/upper" "$dir/disk/work" "$dir/disk/var"
+# In the image, root owns all files. sudo and systemd-tmpfiles check that.
+if [ ! -O "$tree" ]; then
+    [ -d "$dir/disk/tree" ] || cp -dR --preserve=mode,timestamps "$tree" "$dir/disk/tree"
+    tree=$dir/disk/tree
+fi
 mount -t overlay overlay -o "lowerdir=$tree,upperdir=$dir/disk/upper,workdir=$dir/disk/work" "$dir/root"
 cd "$dir/root"
 if [ -d "$dir/var" ]; then mount --bind "$dir/var" var; else mount --bind "$dir/disk/var" var; fi
