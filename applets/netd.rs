@@ -2,8 +2,12 @@
 
 use std::process::ExitCode;
 
-use proa_base::{cli, usage::Usage};
+use proa_base::{
+    cli,
+    usage::{Argument, Usage},
+};
 use proa_network_daemon::{
+    client,
     config::{Config, PROGRAM},
     dns, flannel, status,
 };
@@ -15,14 +19,33 @@ use crate::{Applet, start};
 pub const APPLET: Applet = Applet { name: "netd", link: "/usr/bin/netd", main, usage };
 
 fn usage() -> Usage {
+    let unit = Argument { help: "a replica's unit", ..Argument::list("UNIT")[0] };
+    let routes = Argument { help: "the values of its Route= options", ..Argument::list("ROUTE")[0] };
+    let hook = |name, about, arguments: &[Argument]| Usage {
+        arguments: arguments.to_vec(),
+        ..Usage::new(name, about)
+    };
     let commands = vec![
         Usage::new("status", "List the machines and replicas in the service network."),
+        Usage::new("handover", "Move the floating IP from this machine to another one."),
         PROGRAM.usage("run", "Configure this machine's tunnels, routes and nftables rules."),
         Usage::new("dns", "Serve DNS for replicas on the sockets passed by systemd."),
         Usage::new("flannel", "Give new containers cluster-wide addresses; run by flanneld.service."),
+        hook("register", "Put a replica into rotation; run by units with Route=.", &[unit, routes]),
+        hook("drain", "Take a replica out of rotation and wait for its requests.", &[unit]),
+        hook("unregister", "Remove a stopped replica from the service network.", &[unit]),
     ];
     Usage { commands, ..Usage::new(APPLET.name, "Connect the containers of services across machines.") }
-        .with_examples(&["netd status", "netd run --range=172.24.0.0/14", "netd dns", "netd flannel"])
+        .with_examples(&[
+            "netd status",
+            "netd run --range=172.24.0.0/14",
+            "netd dns",
+            "netd flannel",
+            "netd handover",
+            "netd register web@1.service 'example.com port=8080'",
+            "netd drain web@1.service",
+            "netd unregister web@1.service",
+        ])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
@@ -39,6 +62,10 @@ fn main(args: Vec<String>) -> ExitCode {
             Ok(start::daemon(APPLET.name, Builder::new_current_thread().enable_all().build(), dns::serve()))
         }
         Some(("flannel", [])) => flannel::enable().map(|()| ExitCode::SUCCESS),
+        Some(("handover", [])) => client::hand_over().map(|()| ExitCode::SUCCESS),
+        Some(("register", [unit, routes @ ..])) => client::register(unit, routes).map(|()| ExitCode::SUCCESS),
+        Some(("drain", [unit])) => client::drain(unit).map(|()| ExitCode::SUCCESS),
+        Some(("unregister", [unit])) => client::detach(unit).map(|()| ExitCode::SUCCESS),
         Some(("status", [])) => status::report().map(|report| {
             cli::end_with_reader();
             print!("{report}");
@@ -47,7 +74,7 @@ fn main(args: Vec<String>) -> ExitCode {
         _ => {
             let hint =
                 usage().hint(&args, args.first().map_or("", String::as_str), "run 'netd --help' for usage");
-            eprintln!("netd: expected the command status, run, dns or flannel; {hint}");
+            eprintln!("netd: expected a command and its arguments; {hint}");
             Ok(ExitCode::FAILURE)
         }
     };

@@ -66,6 +66,8 @@ if [ "${1:-}" = tests ]; then
         bsdutils dbus-daemon libglib2.0-bin systemd
         # what the tests compare with
         cgpt curl docker-registry etcd-client etcd-server file gdisk
+        # an ACME server, and the load generator for HTTPS
+        pebble wrk
         # what checks the package
         lintian
         # what sees the system calls of a write

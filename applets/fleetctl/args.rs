@@ -8,7 +8,9 @@ use proa_base::flags;
 
 use super::compose::{Config, Verify};
 use super::old_flags;
-use super::services::args::{Down, History, ListServices, ListVolumes, Rollback, Scale, Unpin, Up};
+use super::services::args::{
+    Down, History, ListRoutes, ListServices, ListVolumes, Rollback, Scale, Unpin, Up,
+};
 use super::services::secrets::{Login, Logout, Secret};
 
 /// Run and manage services and units on the cluster.
@@ -72,6 +74,8 @@ pub enum Command {
     ListUnitFiles(ListUnitFiles),
     /// See [`ListUnits`].
     ListUnits(ListUnits),
+    /// See [`ListRoutes`].
+    ListRoutes(ListRoutes),
     /// See [`ListVolumes`].
     ListVolumes(ListVolumes),
     /// See [`Load`].

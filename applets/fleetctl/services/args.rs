@@ -129,6 +129,18 @@ pub struct ListServices {
     pub name: Option<String>,
 }
 
+/// List the HTTP routes of all services and the state of their certificates.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "list-routes")]
+pub struct ListRoutes {
+    /// omit the header line
+    #[argh(switch)]
+    pub no_legend: bool,
+    /// print a JSON array
+    #[argh(switch)]
+    pub json: bool,
+}
+
 /// List the volumes and the machines that have their data.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list-volumes")]

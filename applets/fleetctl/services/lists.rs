@@ -1,4 +1,4 @@
-//! The tables of services, replicas, versions and volumes.
+//! The tables of services, replicas, versions, routes and volumes.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::{
     Error, Remote,
-    args::{History, ListServices, ListVolumes},
+    args::{History, ListRoutes, ListServices, ListVolumes},
     message, request, statuses,
 };
 
@@ -116,6 +116,18 @@ pub async fn history(remote: &Remote, args: &History) -> Result<u8, Error> {
             [it.version.to_string(), state.to_owned(), it.cause.clone(), it.image.clone().unwrap_or_default()]
         },
     );
+    Ok(0)
+}
+
+/// Runs `fleetctl list-routes`.
+pub async fn routes(remote: &Remote, args: &ListRoutes) -> Result<u8, Error> {
+    let routes: Vec<_> =
+        statuses(remote, None).await?.into_iter().flat_map(|service| service.routes).collect();
+    let format = Format { json: args.json, no_legend: args.no_legend };
+    print(format, ["URL", "SERVICE", "PORT", "CERTIFICATE"], &routes, |it| {
+        let port = it.port.map(|port| port.to_string()).unwrap_or_default();
+        [it.url.clone(), it.service.to_string(), port, it.certificate.clone().unwrap_or_default()]
+    });
     Ok(0)
 }
 

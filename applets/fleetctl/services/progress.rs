@@ -129,7 +129,11 @@ fn verdict(change: &Change, service: Option<&ServiceStatus>) -> Result<String, S
         State::Running | State::Completed | State::Stopped => {
             let ports =
                 Some(lists::ports(service)).filter(|it| !it.is_empty()).map(|it| format!(", ports {it}"));
-            Ok(format!("{state}, version {version}, {ready}/{desired} replicas{}", ports.unwrap_or_default()))
+            let urls: String = service.routes.iter().map(|route| format!(", {}", route.url)).collect();
+            Ok(format!(
+                "{state}, version {version}, {ready}/{desired} replicas{}{urls}",
+                ports.unwrap_or_default()
+            ))
         }
         _ => {
             let reason = service.waiting.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();

@@ -10,14 +10,19 @@ use proa_network_daemon::client;
 use crate::{Error, replica::Replica};
 
 fn member(replica: &Replica) -> Option<&str> {
-    (!replica.instance.network.networks.is_empty()).then(|| replica.unit.as_str())
+    replica.instance.network.needs_netd().then(|| replica.unit.as_str())
 }
 
-/// Returns the container's address and podman's options.
-pub fn attach(replica: &Replica) -> Result<(Option<Ipv4Addr>, Vec<String>), Error> {
+/// Returns the container's address and podman's options. `exposed_port` is the default for routes.
+pub fn attach(
+    replica: &Replica,
+    exposed_port: Option<u16>,
+) -> Result<(Option<Ipv4Addr>, Vec<String>), Error> {
     let Some(unit) = member(replica) else { return Ok((None, Vec::new())) };
-    let attached = client::attach(unit, &replica.instance)?;
-    Ok((Some(attached.address), attached.options))
+    let mut instance = replica.instance.clone();
+    instance.network.routes.iter_mut().for_each(|route| route.port = route.port.or(exposed_port));
+    let attached = client::attach(unit, &instance)?;
+    Ok((Some(attached.address).filter(|_| !instance.network.networks.is_empty()), attached.options))
 }
 
 /// Puts the replica into rotation or takes it out, according to its status text.

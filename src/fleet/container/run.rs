@@ -71,7 +71,7 @@ fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
     files::write(&directory.join(LABEL_FILE), &variables::label_file(unit, instance, &confidential.labels)?)?;
     let mut extra_options = volumes::prepare(replica, &confidential)?;
     extra_options.extend(environment.inherited.keys().map(|name| format!("--env={name}")));
-    let (address, network_options) = network::attach(replica)?;
+    let (address, network_options) = network::attach(replica, health_check::exposed_port(&image.config))?;
     extra_options.extend(network_options);
     let own_cgroup = files::read_trimmed("/proc/self/cgroup")?;
     let launch = Launch {

@@ -19,6 +19,7 @@
 
 mod agent;
 mod api;
+pub mod certificates;
 pub mod client;
 pub mod config;
 mod discovery;

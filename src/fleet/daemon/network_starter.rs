@@ -40,7 +40,7 @@ async fn is_needed(store: &Store) -> bool {
         return false;
     };
     let cluster = Cluster::from_entries(snapshot.entries);
-    if cluster.catalog().services.values().any(|service| !service.network.networks.is_empty()) {
+    if cluster.catalog().services.values().any(|service| service.network.needs_netd()) {
         return true;
     }
     let _ = timeout(RESYNC, store.watch(&prefix, snapshot.revision).next()).await;

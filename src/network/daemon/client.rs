@@ -5,20 +5,27 @@
 
 use std::{
     io::{self, BufRead, BufReader, Write},
-    net::Ipv4Addr,
+    net::{Ipv4Addr, TcpStream},
     os::unix::net::UnixStream,
+    path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use proa_fleet_model::service::container::Instance;
+use proa_fleet_model::service::{container::Instance, name::Name, network::Network, route::Route};
 use proa_network_model::{
     drain::{DRAIN_TIMEOUT, Drain},
+    floating::Role,
     protocol::{Request, Response},
     records::{Health, Service},
+    rotation::Flow,
 };
 
-use crate::{CONTROL_SOCKET, Context, Error, namespace, netlink::sockets};
+use crate::{
+    CONTROL_SOCKET, Context, Error, namespace,
+    netlink::{netfilter::Netfilter, sockets},
+    status::read_state,
+};
 
 /// Covers netd's first start, which needs the store.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,13 +49,24 @@ pub struct Attached {
 /// # Errors
 /// If netd is unavailable for a minute or refuses the replica, or the kernel refuses the namespace.
 pub fn attach(unit: &str, instance: &Instance) -> Result<Attached, Error> {
-    let path = namespace::path(unit)?;
-    namespace::create(&path).context("create the network namespace")?;
-    let definition = Service { stack: instance.stack.clone(), network: instance.network.clone() };
-    let request = Request::Attach { unit: unit.to_owned(), service: instance.service.clone(), definition };
+    attach_as(
+        unit,
+        instance.service.clone(),
+        Service { stack: instance.stack.clone(), network: instance.network.clone() },
+    )
+}
+
+fn attach_as(unit: &str, service: Name, definition: Service) -> Result<Attached, Error> {
+    let (path, uses_host_network) = (namespace::path(unit)?, definition.network.networks.is_empty());
+    let create = if uses_host_network { namespace::reserve } else { namespace::create };
+    create(&path).context("create the network namespace")?;
+    let request = Request::Attach { unit: unit.to_owned(), service, definition };
     let Response::Attached(interface) = call(&request, ATTACH_TIMEOUT)? else {
         return Err(Error::Refused("netd did not assign an address".to_owned()));
     };
+    if uses_host_network {
+        return Ok(Attached { address: interface.address, options: Vec::new() });
+    }
     namespace::connect(&path, &interface).context("connect the network namespace")?;
     let options = vec![
         format!("--network=ns:{}", path.display()),
@@ -57,6 +75,68 @@ pub fn attach(unit: &str, instance: &Instance) -> Result<Attached, Error> {
         "--dns-option=ndots:0".to_owned(),
     ];
     Ok(Attached { address: interface.address, options })
+}
+
+/// Puts the replica of a unit file into rotation once the ports of its routes accept connections. The unit's
+/// `TimeoutStartSec=` bounds the wait.
+///
+/// # Errors
+/// If a route is invalid. See also [`attach`].
+pub fn register(unit: &str, routes: &[String]) -> Result<(), Error> {
+    let routes: Vec<Route> =
+        routes.iter().map(|route| route.parse()).collect::<Result<_, _>>().map_err(Error::Refused)?;
+    let service = unit.split_once('@').and_then(|(service, _)| service.parse::<Name>().ok());
+    let service = service.ok_or_else(|| Error::Refused(format!("{unit:?} is not a replica of a service")))?;
+    let network = Network { routes: routes.clone(), ..Network::default() };
+    let Attached { address, .. } = attach_as(unit, service.clone(), Service { stack: service, network })?;
+    for port in routes.iter().filter_map(|route| route.port) {
+        eprintln!("waiting for port {port} to accept connections on all addresses");
+        while TcpStream::connect_timeout(&(address, port).into(), DETACH_TIMEOUT).is_err() {
+            // systemd would wait for this command even after the unit's main process has exited.
+            if std::env::var("MAINPID").is_ok_and(|pid| !Path::new("/proc").join(pid).exists()) {
+                return Err(Error::Refused(format!("the unit has exited without opening port {port}")));
+            }
+            sleep(RETRY_INTERVAL);
+        }
+    }
+    set_healthy(unit)
+}
+
+/// Moves the floating IP to another machine if this one has it, and waits for its forwarded connections.
+///
+/// # Errors
+/// If netd is unavailable, or no machine takes the address.
+pub fn hand_over() -> Result<(), Error> {
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    let held = read_state().ok().filter(|state| state.floating.role != Role::Standby);
+    let Some(address) = held.and_then(|state| state.machine.floating_ip) else { return Ok(()) };
+    call(&Request::Handover, HEALTH_TIMEOUT)?;
+    loop {
+        let floating = read_state().context("read netd's state")?.floating;
+        if floating.is_succeeded || floating.role == Role::Standby {
+            // The proxy finishes its own connections when it stops.
+            return wait_for_flows(deadline, |flow| {
+                *flow.destination.ip() == address && flow.backend != flow.destination
+            });
+        }
+        if floating.role == Role::Holder || Instant::now() >= deadline {
+            return Err(Error::Refused("no other machine has taken the floating IP".to_owned()));
+        }
+        sleep(RETRY_INTERVAL);
+    }
+}
+
+fn wait_for_flows(deadline: Instant, matches: impl Fn(&Flow) -> bool) -> Result<(), Error> {
+    let wait = || {
+        let netfilter = Netfilter::open()?;
+        while netfilter.has_flow(|flow| flow.is_open && flow.has_reply && matches(flow))?
+            && Instant::now() < deadline
+        {
+            sleep(4 * RETRY_INTERVAL);
+        }
+        Ok(())
+    };
+    wait().context("list the open connections")
 }
 
 /// Puts the replica into rotation, and waits up to 15 s for all reachable machines to confirm it.
@@ -82,6 +162,19 @@ pub fn set_unhealthy(unit: &str) -> Result<(), Error> {
 pub fn drain(unit: &str) -> Result<(), Error> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     let removal = set_health(unit, Health::Draining);
+    let endpoint = read_state().ok().and_then(|mut state| state.endpoints.remove(unit));
+    if let Some(endpoint) = endpoint.filter(|it| it.definition.network.networks.is_empty()) {
+        // Its sockets may be in any namespace, but the proxy closes idle connections within seconds.
+        return removal.and(wait_for_flows(deadline, |Flow { destination, .. }| {
+            [endpoint.address, Ipv4Addr::LOCALHOST].contains(destination.ip())
+                && endpoint
+                    .definition
+                    .network
+                    .routes
+                    .iter()
+                    .any(|route| route.port == Some(destination.port()))
+        }));
+    }
     let wait = || {
         let (mut drain, start) = (Drain::default(), Instant::now());
         while drain.is_busy(&sockets::inbound()?, start.elapsed()) && Instant::now() < deadline {

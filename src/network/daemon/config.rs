@@ -1,6 +1,9 @@
 //! netd's settings.
 
+use std::{net::Ipv4Addr, path::PathBuf};
+
 use proa_base::settings::{Program, setting};
+use proa_net::web::Target;
 use proa_network_model::range::Range;
 
 use crate::Error;
@@ -25,8 +28,52 @@ pub const PROGRAM: Program = Program {
                 matches!(value, "auto" | "off").then_some(()).ok_or_else(|| "expected auto or off".into())
             },
         ),
+        setting(
+            "floating-ip",
+            "",
+            "unused IPv4 address on the machines' LAN that one machine at a time responds to",
+            check_floating_ip,
+        ),
+        setting(
+            "acme-directory",
+            "https://acme-v02.api.letsencrypt.org/directory",
+            "URL of the ACME server that issues certificates for routes, or off",
+            |value| {
+                let is_valid =
+                    value == "off" || Target::parse(value).is_ok_and(|target| target.url.encrypted);
+                is_valid.then_some(()).ok_or_else(|| "expected an https:// URL or off".into())
+            },
+        ),
+        setting("acme-email", "", "contact address of the ACME account", |value| {
+            (value.is_empty() || value.contains('@'))
+                .then_some(())
+                .ok_or_else(|| "expected an email address".into())
+        }),
+        setting(
+            "acme-ca-file",
+            "",
+            "CA certificates that verify the ACME server, in place of the system's",
+            |_| Ok(()),
+        ),
     ],
 };
+
+fn check_floating_ip(value: &str) -> Result<(), String> {
+    let is_unicast = |it: Ipv4Addr| (1..224).contains(&it.octets()[0]) && !it.is_loopback();
+    let is_valid = value.is_empty() || value.parse().is_ok_and(is_unicast);
+    is_valid.then_some(()).ok_or_else(|| "expected an IPv4 address without a prefix length".into())
+}
+
+/// The settings for ACME.
+#[derive(Clone, Debug)]
+pub struct Acme {
+    /// The directory's URL; empty if ACME is off.
+    pub directory: String,
+    /// The contact address, which may be empty.
+    pub email: String,
+    /// The trusted CAs, unless they are the system's.
+    pub ca_file: Option<PathBuf>,
+}
 
 /// The settings as values.
 #[derive(Clone, Debug)]
@@ -35,6 +82,10 @@ pub struct Config {
     pub range: Range,
     /// Whether WireGuard is enabled.
     pub encryption: bool,
+    /// The cluster's address on the LAN.
+    pub floating_ip: Option<Ipv4Addr>,
+    /// The source of certificates.
+    pub acme: Acme,
     /// fleetd's settings.
     pub fleet: proa_fleet_daemon::config::Config,
 }
@@ -49,6 +100,17 @@ impl Config {
         Ok(Self {
             range: settings.parsed("range"),
             encryption: settings.get("encryption") != "off",
+            floating_ip: settings.get("floating-ip").parse().ok(),
+            acme: Acme {
+                directory: Some(settings.get("acme-directory"))
+                    .filter(|url| *url != "off")
+                    .unwrap_or_default()
+                    .to_owned(),
+                email: settings.get("acme-email").to_owned(),
+                ca_file: Some(settings.get("acme-ca-file"))
+                    .filter(|path| !path.is_empty())
+                    .map(PathBuf::from),
+            },
             fleet: proa_fleet_daemon::config::Config::load(&[]).map_err(Box::new)?,
         })
     }

@@ -10,9 +10,11 @@ use std::{
 use proa_base::{file, notify};
 use proa_network_model::{
     VXLAN_INTERFACE, WIREGUARD_INTERFACE,
+    floating::{Election, Role, Round, candidates},
     liveness::PROBE_INTERVAL,
     protocol::{Interface, Request, Response},
     publish::Desired,
+    rotation::Rotation,
     state::{State, Tunnel},
     zone::Zone,
 };
@@ -26,7 +28,9 @@ use crate::{
     config::Config,
     control::{self, Call},
     firewall::Firewall,
+    floating::{self, ArpSocket},
     identity::Identity,
+    ingress::Ingress,
     namespace,
     netlink::route::Routing,
     peers::Peers,
@@ -60,12 +64,15 @@ struct Daemon {
     peers: Peers,
     tunnels: Tunnels,
     firewall: Firewall,
+    ingress: Ingress,
+    election: Election,
+    arp: Option<ArpSocket>,
     pending: Vec<Pending>,
     /// Whether `state` differs from the kernel's configuration.
     is_dirty: bool,
     rounds: u64,
-    /// The last reported overlap with a network of the machine.
-    overlap: Option<String>,
+    /// The last reported conflict between the settings and the machine's networks.
+    problem: Option<String>,
 }
 
 /// Runs netd until it is killed. The calling thread blocks on the kernel, so the runtime needs a worker thread.
@@ -95,11 +102,14 @@ pub async fn run(config: Config) -> Result<(), Error> {
     let daemon = Daemon {
         peers: Peers::open(&state).context("open the sockets for other machines")?,
         firewall: Firewall::open().context("open a netfilter socket")?,
+        ingress: Ingress::start(&config)?,
+        election: Election::resume(state.floating),
+        arp: None,
         tunnels: Tunnels::default(),
         pending: Vec::new(),
         is_dirty: true,
         rounds: 0,
-        overlap: None,
+        problem: None,
         config,
         identity,
         state,
@@ -144,7 +154,7 @@ async fn join(config: &Config, store: &mut Store, calls: &mut mpsc::Receiver<Cal
 }
 
 /// Logs a problem once.
-fn report(reported: &mut Option<String>, problem: Option<String>) {
+pub fn report(reported: &mut Option<String>, problem: Option<String>) {
     if let Some(new) = problem.as_ref().filter(|_| problem != *reported) {
         tracing::error!("{new}");
     }
@@ -176,8 +186,10 @@ impl Daemon {
             if self.is_dirty {
                 self.apply()?;
             }
-            self.peers.confirm(&self.state);
-            self.respond();
+            if self.ingress.is_settled() {
+                self.peers.confirm(&self.state);
+                self.respond();
+            }
         }
     }
 
@@ -196,6 +208,13 @@ impl Daemon {
                 Ok((None, Response::Done))
             }
             Request::Gateway => Ok((None, attached(self.state.subnet.gateway()))),
+            Request::Handover if candidates(&self.state).next().is_none() => {
+                Err("no other machine can take the floating IP".to_owned())
+            }
+            Request::Handover => {
+                self.election.leave();
+                Ok((None, Response::Done))
+            }
         };
         let (unit, response) = result.unwrap_or_else(|reason| (None, Response::Refused(reason)));
         self.pending.push(Pending { unit, revision: None, since: Instant::now(), response, reply });
@@ -239,8 +258,53 @@ impl Daemon {
         if let Some(revision) = self.pending.iter().filter_map(|pending| pending.revision).max() {
             self.peers.request(&self.state, revision);
         }
+        self.elect()?;
+        self.ingress.synchronize();
         self.rounds += 1;
         if self.rounds.is_multiple_of(REPAIR_ROUNDS) { self.repair() } else { Ok(()) }
+    }
+
+    /// One round of the election for the floating IP.
+    fn elect(&mut self) -> Result<(), Error> {
+        let Some(arp) = &self.arp else { return Ok(()) };
+        let state = &self.state;
+        let packets = self.election.advance(&Round {
+            notice: self.peers.notice.take(),
+            rank: candidates(state).filter(|subnet| *subnet < state.subnet).count(),
+            is_isolated: !state.peers.is_empty() && state.reachable().next().is_none(),
+            ..arp.receive(state.floating.role)
+        });
+        if self.election.floating != state.floating {
+            self.apply()?;
+        }
+        self.arp.iter().for_each(|arp| packets.iter().for_each(|packet| arp.send(*packet)));
+        if self.state.floating.role == Role::Leaving {
+            self.peers.give_notice(&self.state);
+        }
+        Ok(())
+    }
+
+    /// Follows a change of the floating IP or its interface, and copies the election's result into the state.
+    fn update_floating(&mut self) -> io::Result<()> {
+        let new = self.identity.machine.floating_ip;
+        if let Some(old) = self.state.machine.floating_ip.filter(|old| Some(*old) != new) {
+            floating::configure(old, Role::Standby)?;
+            self.election = Election::default();
+        }
+        if self.arp.as_ref().map(|arp| &arp.lan) != self.identity.lan.as_ref() {
+            self.arp = self.identity.lan.clone().map(ArpSocket::open).transpose()?;
+        }
+        let role = self.election.floating.role;
+        if let Some(address) = new.filter(|_| role != self.state.floating.role) {
+            tracing::info!("{}", status::floating_ip(address, role));
+        }
+        self.state.floating = self.election.floating;
+        Ok(())
+    }
+
+    fn configure_floating(&self) -> Result<(), Error> {
+        let configure = |address| floating::configure(address, self.state.floating.role);
+        self.state.machine.floating_ip.map_or(Ok(()), configure).context("configure the floating IP")
     }
 
     /// Catches up with changes that cause no event.
@@ -252,12 +316,18 @@ impl Daemon {
         self.is_dirty |= identity != self.identity || count != self.state.endpoints.len();
         self.identity = identity;
         self.store.expired.send_replace(self.peers.liveness.expired());
-        report(&mut self.overlap, check_overlap(self.config.range).err().map(|error| error.to_string()));
-        self.tunnels.apply(&self.state).context("configure the tunnels")
+        let overlap = check_overlap(self.config.range).err().map(|error| error.to_string());
+        let unusable = self.config.floating_ip.filter(|_| self.identity.lan.is_none()).map(|address| {
+            format!("cannot use network.floating-ip={address}: expected an unused address on one of this machine's networks")
+        });
+        report(&mut self.problem, overlap.or(unusable));
+        self.tunnels.apply(&self.state).context("configure the tunnels")?;
+        self.configure_floating()
     }
 
     fn apply(&mut self) -> Result<(), Error> {
         notify::watchdog_ping();
+        self.update_floating().context("set up the floating IP")?;
         self.state.machine = self.identity.machine.clone();
         let peers = self.identity.peers(&self.state);
         let previous = std::mem::replace(&mut self.state.peers, peers);
@@ -270,12 +340,20 @@ impl Daemon {
         file::replace(Path::new(STATE_FILE), &json(state)).context("save the state")?;
         let (machine, endpoints) = (state.machine.clone(), state.endpoints.clone());
         self.store.desired.send_replace(Desired { machine, subnet: Some(state.subnet), endpoints });
+        let mut rotation = Rotation::choose(state);
+        let routes = rotation.routes.clone();
+        // The proxy uses its previous map until it is updated below.
+        for (listener, replicas) in &self.ingress.routes.backends {
+            rotation.routes.backends.entry(*listener).or_insert_with(|| replicas.clone());
+        }
         // The rules come first, so that the tunnel's port is never open without them.
-        self.firewall.apply(state).context("update the nftables rules")?;
+        self.firewall.apply(state, &rotation).context("update the nftables rules")?;
         if previous != state.peers {
             self.tunnels.apply(state).context("configure the tunnels")?;
         }
         file::replace(Path::new(ZONE_FILE), &json(&Zone::plan(state))).context("save the DNS zone")?;
+        self.configure_floating()?;
+        self.ingress.set(state, routes);
         self.is_dirty = false;
         Ok(())
     }

@@ -28,9 +28,8 @@ impl Firewall {
         self.netfilter.generation().ok() != Some(self.generation)
     }
 
-    pub fn apply(&mut self, state: &State) -> io::Result<()> {
-        let rotation = Rotation::choose(state);
-        let table = ruleset::plan(state, &rotation);
+    pub fn apply(&mut self, state: &State, rotation: &Rotation) -> io::Result<()> {
+        let table = ruleset::plan(state, rotation);
         let is_updated = self.table.take().is_some_and(|old| {
             let result = self.update(&old, &table);
             result.inspect_err(|error| tracing::warn!("replacing the nftables table: {error}")).is_ok()
@@ -39,10 +38,10 @@ impl Firewall {
             self.restore(&table.render())?;
         }
         self.table = Some(table);
-        if self.rotation.as_ref() != Some(&rotation) {
+        if self.rotation.as_ref() != Some(rotation) {
             let local: Vec<_> = proa_base::net::locals()?.iter().map(|local| local.address).collect();
             self.netfilter.delete_flows(|flow| rotation.is_stale(flow, &local))?;
-            self.rotation = Some(rotation);
+            self.rotation = Some(rotation.clone());
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use proa_network_model::{
 use crate::{
     Context, Error,
     config::Config,
+    floating::Lan,
     netlink::{route::Routing, wireguard::WireGuard},
 };
 
@@ -24,6 +25,8 @@ use crate::{
 #[derive(PartialEq)]
 pub struct Identity {
     pub machine: Machine,
+    /// The network of the floating IP.
+    pub lan: Option<Lan>,
     keys: Option<Keys>,
 }
 
@@ -31,6 +34,7 @@ impl Identity {
     /// Reads the cluster keys, and creates the WireGuard interface if it is enabled and missing.
     pub fn load(config: &Config) -> Result<Self, Error> {
         let keys = cluster_keys().context("read the cluster key")?;
+        let lan = config.floating_ip.filter(|address| config.fleet.public_ip != *address).and_then(Lan::find);
         let mut machine = Machine {
             id: config.fleet.machine_id.to_string(),
             address: config.fleet.public_ip,
@@ -38,9 +42,10 @@ impl Identity {
             public_key: public_key(config).context("set up WireGuard")?,
             allows_cleartext: !config.encryption || keys.as_ref().is_none_or(|keys| keys.takes_open),
             tags: Vec::new(),
+            floating_ip: lan.as_ref().map(|lan| lan.address),
         };
         machine.tags = keys.iter().flat_map(|keys| tags(keys, &machine)).collect();
-        Ok(Self { machine, keys })
+        Ok(Self { machine, lan, keys })
     }
 
     /// The transport to each other machine.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! replica (client) -> control -> daemon <-> store
-//!      other machines <-> peers <-' '-> tunnels, firewall, zone file -> dns
+//!      other machines <-> peers <-' '-> tunnels, firewall, floating, ingress, zone file -> dns
 //! ```
 //!
 //! The kernel forwards all packets, and DNS is a separate process. netd removes nothing when it exits.
@@ -14,7 +14,9 @@ mod daemon;
 pub mod dns;
 mod firewall;
 pub mod flannel;
+mod floating;
 mod identity;
+mod ingress;
 mod namespace;
 mod netlink;
 mod peers;

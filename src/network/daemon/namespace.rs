@@ -44,11 +44,16 @@ fn in_thread(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
     })
 }
 
-/// Creates an empty namespace, in place of any previous one.
-pub fn create(path: &Path) -> io::Result<()> {
+/// Creates only the file, by which netd knows that the replica exists.
+pub fn reserve(path: &Path) -> io::Result<()> {
     remove(path)?;
     fs::create_dir_all(DIRECTORY)?;
-    File::create(path)?;
+    File::create(path).map(drop)
+}
+
+/// Creates an empty namespace, in place of any previous one.
+pub fn create(path: &Path) -> io::Result<()> {
+    reserve(path)?;
     let (source, target) = (c"/proc/thread-self/ns/net", CString::new(path.as_os_str().as_bytes())?);
     in_thread(|| {
         // SAFETY: the call takes no pointer.

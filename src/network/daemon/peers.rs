@@ -9,11 +9,19 @@ use std::{
     net::{Ipv4Addr, SocketAddr, UdpSocket},
 };
 
-use proa_network_model::{CONFIRMATION_PORT, liveness::Liveness, range::Subnet, state::State};
+use proa_network_model::{
+    CONFIRMATION_PORT,
+    floating::{CANDIDATES, candidates},
+    liveness::Liveness,
+    range::Subnet,
+    state::State,
+};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 const REQUEST: u8 = 1;
 const CONFIRMATION: u8 = 2;
+/// The sender is handing the floating IP over.
+const LEAVING: u8 = 3;
 /// An ICMP echo request: type, code, checksum, identifier and sequence number (RFC 792).
 const PROBE: [u8; 8] = [8, 0, 0x87, 0x8d, 0x70, 0x72, 0, 0];
 /// The most packets read at once: several for each of 4096 machines.
@@ -25,6 +33,8 @@ pub struct Peers {
     icmp: UdpSocket,
     udp: tokio::net::UdpSocket,
     pub liveness: Liveness,
+    /// The machine from which the last notice came that it is leaving.
+    pub notice: Option<Subnet>,
     /// The revision that each machine has applied.
     confirmed: BTreeMap<Subnet, i64>,
     /// The highest revision that each machine waits for, and the last one confirmed to it.
@@ -51,6 +61,7 @@ impl Peers {
             icmp: icmp.into(),
             udp,
             liveness: Liveness::resume(&state.unreachable),
+            notice: None,
             confirmed,
             requested,
         })
@@ -85,6 +96,8 @@ impl Peers {
                 self.requested.insert(subnet, (i64::from_be_bytes(revision), 0));
             } else if kind == CONFIRMATION {
                 self.confirmed.insert(subnet, i64::from_be_bytes(revision));
+            } else if kind == LEAVING {
+                self.notice = Some(subnet);
             }
         }
     }
@@ -113,6 +126,11 @@ impl Peers {
         }
     }
 
+    /// Tells the candidates for the floating IP that this machine is leaving.
+    pub fn give_notice(&self, state: &State) {
+        candidates(state).take(CANDIDATES).for_each(|subnet| self.send(subnet, LEAVING, 0));
+    }
+
     /// Discards all confirmations. Revisions repeat after the store is restored from a snapshot.
     pub fn forget_confirmations(&mut self) {
         self.confirmed.clear();
@@ -126,7 +144,7 @@ impl Peers {
 }
 
 /// Raises the limits to hold a round of messages in a large cluster. The defaults suffice for 100 machines.
-fn enlarge_buffers(socket: &impl std::os::fd::AsRawFd) {
+pub fn enlarge_buffers(socket: &impl std::os::fd::AsRawFd) {
     let bytes: i32 = 4 << 20;
     for option in [libc::SO_RCVBUFFORCE, libc::SO_SNDBUFFORCE] {
         // SAFETY: the pointer and the length describe `bytes`.

@@ -1,8 +1,9 @@
 //! `netd status`: this machine's view of the service network.
 
-use std::{fs, io};
+use std::{fs, io, net::Ipv4Addr};
 
 use proa_network_model::{
+    floating::Role,
     records::Health,
     state::{State, Tunnel},
 };
@@ -47,7 +48,22 @@ pub fn report() -> Result<String, Error> {
         [unit.clone(), endpoint.address.to_string(), service, health.to_owned()]
     });
     let machines = table(["MACHINE", "IP", "SUBNET", "TUNNEL"], machines.collect());
-    Ok(format!("{machines}\n{}", table(["UNIT", "ADDRESS", "SERVICE ADDRESS", "STATE"], replicas.collect())))
+    let floating =
+        state.machine.floating_ip.map(|address| format!("\n{}\n", floating_ip(address, state.floating.role)));
+    let floating = floating.unwrap_or_default();
+    Ok(format!(
+        "{machines}\n{}{floating}",
+        table(["UNIT", "ADDRESS", "SERVICE ADDRESS", "STATE"], replicas.collect())
+    ))
+}
+
+pub(crate) fn floating_ip(address: Ipv4Addr, role: Role) -> String {
+    let role = match role {
+        Role::Standby => "standby",
+        Role::Holder => "on this machine",
+        Role::Leaving => "handed over",
+    };
+    format!("floating IP {address}: {role}")
 }
 
 fn table(header: [&str; 4], mut rows: Vec<[String; 4]>) -> String {

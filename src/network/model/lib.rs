@@ -3,14 +3,17 @@
 //! ```text
 //! store -> records::Cluster -.                       .-> ruleset -> nftables
 //! local replicas ------------+-> State -> Rotation --+-> zone -> dns
-//! liveness ------------------'     '-> publish -> store
+//! liveness, floating --------'     |-> proxy -> HAProxy
+//!                                  '-> publish -> store
 //! ```
 
 pub mod dns;
 pub mod drain;
+pub mod floating;
 pub mod liveness;
 pub mod nftables;
 pub mod protocol;
+pub mod proxy;
 pub mod publish;
 pub mod range;
 pub mod records;

@@ -33,6 +33,8 @@ pub enum Request {
     },
     /// Returns the machine's own [`Interface`].
     Gateway,
+    /// Begins to hand the floating IP over to another machine.
+    Handover,
 }
 
 /// netd's response.

@@ -85,7 +85,7 @@ fn plan_subnet(desired: &Desired, cluster: &Cluster, transaction: &mut Transacti
 fn plan_addresses(desired: &Desired, cluster: &Cluster, transaction: &mut Transaction) {
     let endpoints = cluster.endpoints.values().flatten().chain(&desired.endpoints);
     let mut needed: BTreeSet<_> = endpoints.map(|(_, endpoint)| &endpoint.service).collect();
-    let attached = cluster.services.iter().filter(|(_, service)| !service.network.networks.is_empty());
+    let attached = cluster.services.iter().filter(|(_, service)| service.network.needs_netd());
     needed.extend(attached.map(|(name, _)| name));
     let before = transaction.writes.len();
 

@@ -75,17 +75,34 @@ impl Range {
     /// A network of the machine that overlaps the range, with its interface. `routes` is the text of
     /// `/proc/net/route`. A wider route through a gateway, such as the default route, does not count.
     pub fn overlap(self, routes: &str) -> Option<(Ipv4Net, &str)> {
-        routes.lines().find_map(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let address = |index: usize| {
-                Some(Ipv4Addr::from(u32::from_str_radix(fields.get(index)?, 16).ok()?.to_ne_bytes()))
-            };
-            let network = Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?;
-            let is_connected = address(2)?.is_unspecified() && network.prefix_len() >= 8;
-            let overlaps = self.0.contains(&network) || is_connected && network.contains(&self.0);
-            (overlaps && !fields[0].starts_with(INTERFACE_PREFIX)).then_some((network, fields[0]))
-        })
+        let overlaps = |(network, _, is_connected): &(Ipv4Net, &str, bool)| {
+            self.0.contains(network) || *is_connected && network.contains(&self.0)
+        };
+        parse_routes(routes).find(overlaps).map(|(network, interface, _)| (network, interface))
     }
+}
+
+/// The machine's own routes in `/proc/net/route`: destination, interface, and whether it is directly connected.
+fn parse_routes(routes: &str) -> impl Iterator<Item = (Ipv4Net, &str, bool)> {
+    routes.lines().filter(|line| !line.starts_with(INTERFACE_PREFIX)).filter_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let address = |index: usize| {
+            Some(Ipv4Addr::from(u32::from_str_radix(fields.get(index)?, 16).ok()?.to_ne_bytes()))
+        };
+        let network = Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?;
+        Some((network, fields[0], address(2)?.is_unspecified() && network.prefix_len() >= 8))
+    })
+}
+
+/// The interface on whose network `address` is a valid host address, given the text of `/proc/net/route`.
+pub fn interface_of(address: Ipv4Addr, routes: &str) -> Option<&str> {
+    let matches = |(network, _, is_connected): &(Ipv4Net, &str, bool)| {
+        *is_connected && network.network() < address && address < network.broadcast()
+    };
+    parse_routes(routes)
+        .filter(matches)
+        .min_by_key(|(network, ..)| network.hostmask())
+        .map(|(_, interface, _)| interface)
 }
 
 impl Subnet {

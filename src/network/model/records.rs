@@ -37,6 +37,9 @@ pub struct Machine {
     pub allows_cleartext: bool,
     /// One HMAC of its ID and public key for each cluster key that it has.
     pub tags: Vec<String>,
+    /// Its `network.floating-ip`, if that is on one of its networks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floating_ip: Option<Ipv4Addr>,
 }
 
 /// The part of fleetd's service record that netd reads.
@@ -64,7 +67,7 @@ pub enum Health {
 /// An attached replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Its address.
+    /// Its address; that of its machine if it has no networks.
     pub address: Ipv4Addr,
     /// Its readiness.
     pub health: Health,

@@ -8,6 +8,7 @@ use std::{
 use proa_fleet_model::service::network::Protocol;
 
 use crate::{
+    proxy::Routes,
     range::{Range, Subnet},
     records::{Endpoint, Health},
     state::State,
@@ -31,6 +32,8 @@ pub struct Rotation {
     pub services: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>>,
     /// The backends by published port.
     pub ports: BTreeMap<Listener, BTreeSet<SocketAddrV4>>,
+    /// The backends of the proxy.
+    pub routes: Routes,
     /// Each endpoint's address, and whether its machine is reachable.
     endpoints: BTreeMap<Ipv4Addr, bool>,
     range: Range,
@@ -47,20 +50,22 @@ pub struct Flow {
     pub backend: SocketAddrV4,
     /// Whether the backend has sent a packet.
     pub has_reply: bool,
+    /// Whether it is a TCP connection that neither side has closed completely.
+    pub is_open: bool,
 }
 
 /// Only the replicas of the first tier that has any receive traffic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Tier {
+pub(crate) enum Tier {
     Healthy,
     Unhealthy,
     /// Better than a refusal: the client's retransmissions outlast a short network failure.
     Unreachable,
 }
 
-type Candidates<K, B> = BTreeMap<K, BTreeMap<Tier, BTreeSet<B>>>;
+pub(crate) type Candidates<K, B> = BTreeMap<K, BTreeMap<Tier, BTreeSet<B>>>;
 
-fn tier(state: &State, endpoint: &Endpoint) -> Option<Tier> {
+pub(crate) fn tier(state: &State, endpoint: &Endpoint) -> Option<Tier> {
     match (endpoint.health, state.is_reachable(endpoint.address)) {
         (Health::Draining, _) => None,
         (Health::Healthy, true) => Some(Tier::Healthy),
@@ -81,7 +86,8 @@ impl Rotation {
         for (_, endpoint) in state.all_endpoints() {
             endpoints.insert(endpoint.address, state.is_reachable(endpoint.address));
             let Some(tier) = tier(state, endpoint) else { continue };
-            if let Some(address) = state.service_address(&endpoint.service) {
+            let has_address = !endpoint.definition.network.networks.is_empty();
+            if let Some(address) = state.service_address(&endpoint.service).filter(|_| has_address) {
                 services.entry(address).or_default().entry(tier).or_default().insert(endpoint.address);
             }
             let is_local = Subnet::of(endpoint.address) == state.subnet;
@@ -97,7 +103,13 @@ impl Rotation {
                 ports.entry(listener).or_default().entry(tier).or_default().insert(backend);
             }
         }
-        Self { services: best(services), ports: best(ports), endpoints, range: state.machine.range }
+        Self {
+            services: best(services),
+            ports: best(ports),
+            routes: Routes::plan(state),
+            endpoints,
+            range: state.machine.range,
+        }
     }
 
     /// Whether a flow must be deleted, so that its next packet selects a backend again. `local` lists the

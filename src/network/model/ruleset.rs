@@ -15,7 +15,9 @@ use sha1::{Digest, Sha1};
 use crate::{
     CONFIRMATION_PORT, DNS_PORT, FLANNEL_INTERFACE as FLANNEL, INTERFACE_PREFIX, VETH_PREFIX as VETH,
     VXLAN_INTERFACE as VXLAN, VXLAN_PORT, WIREGUARD_INTERFACE as WIREGUARD,
+    floating::Role,
     nftables::Table,
+    proxy::PROXY_ID,
     range::MARK_BIT,
     rotation::Rotation,
     state::{State, Tunnel},
@@ -35,6 +37,7 @@ pub fn plan(state: &State, rotation: &Rotation) -> Table {
     destination_nat(&mut table, state);
     source_nat(&mut table, state);
     return_path(&mut table, state);
+    handover(&mut table, state);
     networks(&mut table, state);
     forward_filter(&mut table, state);
     input_filter(&mut table, state);
@@ -56,6 +59,14 @@ fn backends(table: &mut Table, rotation: &Rotation) {
     }
     let services = rotation.services.keys().map(|address| format!("{address} : goto service-{address}"));
     table.set("services", "ipv4_addr : verdict", services);
+
+    let mut routes = Vec::new();
+    for (listener, backends) in &rotation.routes.backends {
+        let (address, port) = (listener.ip(), listener.port());
+        table.chain(&format!("route-{address}-{port}"), round_robin("meta l4proto tcp ", backends));
+        routes.push(format!("{address} . {port} : goto route-{address}-{port}"));
+    }
+    table.set("routes", "ipv4_addr . inet_service : verdict", routes);
 
     let (mut ports, mut bound_ports) = (Vec::new(), Vec::new());
     for (listener, backends) in &rotation.ports {
@@ -96,7 +107,11 @@ fn destination_nat(table: &mut Table, state: &State) {
         "fib daddr type local goto published",
     ];
     table.base_chain("nat-prerouting", "nat hook prerouting priority -105", prerouting);
-    let output = rules!["ip daddr vmap @services", "fib daddr type local goto published"];
+    let output = rules![
+        "meta skuid {PROXY_ID} ip daddr . tcp dport vmap @routes",
+        "ip daddr vmap @services",
+        "fib daddr type local goto published"
+    ];
     table.base_chain("nat-output", "nat hook output priority -105", output);
 }
 
@@ -107,6 +122,7 @@ fn source_nat(table: &mut Table, state: &State) {
     let hairpin = state.endpoints.values().map(|endpoint| format!("{0} . {0}", endpoint.address));
     table.set("hairpin", "ipv4_addr . ipv4_addr", hairpin);
     let rules = rules![
+        "oifname {VXLAN} ip daddr @previous-holder accept",
         "ip saddr {subnet} ip daddr != {range} masquerade",
         // The receiver would drop these sources, because they may be its own addresses.
         "ip saddr . ip daddr @hairpin snat to {gateway}",
@@ -127,10 +143,27 @@ fn return_path(table: &mut Table, state: &State) {
     });
     table.set("return-marks", "ether_addr : mark", marks);
     let rules = rules![
-        "iifname {VXLAN} ip saddr != {range} ct direction original ct mark set ether saddr map @return-marks",
+        "iifname {VXLAN} ip saddr != {range} ip daddr {range} ct direction original ct mark set ether saddr map @return-marks",
         "iifname \"{VETH}*\" ct mark & {MARK_BIT:#x} != 0 meta mark set ct mark",
     ];
     table.base_chain("return-path", "filter hook prerouting priority -150", rules);
+}
+
+/// Connections to the floating IP outlive a handover: the new holder relays the packets that belong to none of
+/// its own connections to the previous holder, which responds to the client directly. In the tunnel, the
+/// network address of that machine's subnet stands for the floating IP.
+fn handover(table: &mut Table, state: &State) {
+    let Some(address) = state.machine.floating_ip else { return };
+    let (own, is_leaving) = (state.subnet.0, state.floating.role == Role::Leaving);
+    let mut receive = rules!["iifname {VXLAN} ip daddr {own} drop"];
+    if is_leaving {
+        receive = rules!["iifname {VXLAN} ip daddr {own} ip daddr set {address}"];
+    }
+    table.base_chain("handover-receive", "filter hook prerouting priority -290", receive);
+    let relay = state.floating.previous.filter(|_| !is_leaving).map(|previous| {
+        format!("ip daddr {address} tcp flags & syn == 0 ct state new,invalid ip daddr set {}", previous.0)
+    });
+    table.base_chain("handover-relay", "filter hook prerouting priority -140", relay.into_iter().collect());
 }
 
 /// One set for each network with a local member, and one chain for each local replica.
@@ -162,16 +195,21 @@ fn networks(table: &mut Table, state: &State) {
 
 fn forward_filter(table: &mut Table, state: &State) {
     let (range, services) = (state.machine.range, state.machine.range.services());
+    let gateway = state.subnet.gateway();
+    table.set("previous-holder", "ipv4_addr", state.floating.previous.map(|subnet| subnet.0));
     table.chain("refuse", rules!["meta l4proto tcp reject with tcp reset", "reject"]);
     let authorize = rules![
         // The outer packet would inherit the mark and be routed into the tunnel again.
         "meta mark & {MARK_BIT:#x} != 0 meta mark set 0",
         "ct state established,related accept",
+        "oifname {VXLAN} ip daddr @previous-holder accept",
         "ct state invalid drop",
         // A service without backends.
         "ip daddr {services} goto refuse",
         "iifname {VXLAN} oifname \"{VETH}*\" accept",
         "iifname {VXLAN} oifname {FLANNEL} accept",
+        // A routed unit's port that podman publishes.
+        "iifname {VXLAN} ct status dnat ct original ip daddr {gateway} accept",
         "iifname {VXLAN} goto refuse",
         "iifname \"{VETH}*\" ip saddr vmap @replicas",
         "iifname \"{VETH}*\" ip saddr != @external goto refuse",

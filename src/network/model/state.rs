@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     DNS_PORT, WIREGUARD_PORT,
+    floating::Floating,
     range::{REPLICA_HOSTS, Subnet},
     records::{Cluster, Endpoint, Endpoints, Health, Machine, Service},
 };
@@ -32,6 +33,9 @@ pub struct State {
     pub peers: BTreeMap<Subnet, Tunnel>,
     /// The machines that do not respond to probes.
     pub unreachable: BTreeSet<Subnet>,
+    /// The election for the floating IP.
+    #[serde(default)]
+    pub floating: Floating,
 }
 
 /// The transport to another machine.
@@ -80,13 +84,18 @@ impl Tunnel {
 impl State {
     /// The state of a machine without replicas.
     pub fn new(machine: Machine, subnet: Subnet, cluster: Cluster) -> Self {
-        let (endpoints, peers, unreachable) = Default::default();
-        Self { machine, subnet, endpoints, cluster, peers, unreachable }
+        let (endpoints, peers, unreachable, floating) = Default::default();
+        Self { machine, subnet, endpoints, cluster, peers, unreachable, floating }
     }
 
     /// The other machines to which there is a tunnel.
     pub fn connected(&self) -> impl Iterator<Item = Subnet> {
         self.peers.iter().filter_map(|(subnet, tunnel)| tunnel.destination(*subnet).map(|_| *subnet))
+    }
+
+    /// The connected machines that respond to probes.
+    pub fn reachable(&self) -> impl Iterator<Item = Subnet> {
+        self.connected().filter(|subnet| !self.unreachable.contains(subnet))
     }
 
     /// The endpoints of this machine and of the connected ones, with their unit names.
@@ -118,23 +127,32 @@ impl State {
     /// other machines still reach a replica that restarts while the store is down.
     ///
     /// # Errors
-    /// If a port cannot be published or the subnet is full.
+    /// If a port cannot be published, a route has no port, or the subnet is full.
     pub fn attach(&mut self, unit: &str, service: Name, definition: Service) -> Result<Ipv4Addr, String> {
         definition.network.ports.iter().try_for_each(check_port)?;
+        if let Some(route) = definition.network.routes.iter().find(|route| route.port.is_none()) {
+            return Err(format!("the route {} needs a port, because the image exposes none", route.url()));
+        }
+        let address = if definition.network.networks.is_empty() {
+            self.subnet.gateway()
+        } else {
+            self.choose_address(unit)?
+        };
+        self.endpoints
+            .insert(unit.to_owned(), Endpoint { address, health: Health::Unhealthy, service, definition });
+        Ok(address)
+    }
+
+    fn choose_address(&self, unit: &str) -> Result<Ipv4Addr, String> {
         let stored = self.cluster.endpoints_of(&self.machine.id);
         let (same, others): (Vec<_>, Vec<_>) =
             self.endpoints.iter().chain(stored).partition(|(name, _)| *name == unit);
         let previous = same.iter().map(|(_, endpoint)| endpoint.address);
-        let address = previous
-            .filter(|address| Subnet::of(*address) == self.subnet)
+        previous
+            .filter(|address| Subnet::of(*address) == self.subnet && *address != self.subnet.gateway())
             .chain(self.subnet.replica_addresses(unit))
             .find(|address| others.iter().all(|(_, endpoint)| endpoint.address != *address))
-            .ok_or_else(|| {
-                format!("this machine has reached its limit of {} replicas", REPLICA_HOSTS.len())
-            })?;
-        self.endpoints
-            .insert(unit.to_owned(), Endpoint { address, health: Health::Unhealthy, service, definition });
-        Ok(address)
+            .ok_or_else(|| format!("this machine has reached its limit of {} replicas", REPLICA_HOSTS.len()))
     }
 
     /// Changes an endpoint's health. Draining is final, so that a late health check cannot undo it.

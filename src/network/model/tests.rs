@@ -21,7 +21,15 @@ const REMOTE: Subnet = Subnet(Ipv4Addr::new(10, 212, 17, 0));
 
 fn machine(id: &str) -> Machine {
     let (address, range) = ([192, 0, 2, 1].into(), "10.212.0.0/14".parse().unwrap());
-    Machine { id: id.into(), address, range, public_key: None, allows_cleartext: true, tags: Vec::new() }
+    Machine {
+        id: id.into(),
+        address,
+        range,
+        public_key: None,
+        allows_cleartext: true,
+        tags: Vec::new(),
+        floating_ip: None,
+    }
 }
 
 fn service(stack: &str, network: Value) -> Service {
@@ -133,7 +141,7 @@ fn only_flows_that_cannot_succeed_are_deleted() {
     ];
     for (name, protocol, destination, backend, has_reply, want) in cases {
         let (destination, backend) = (destination.parse().unwrap(), backend.parse().unwrap());
-        let flow = Flow { protocol, destination, backend, has_reply };
+        let flow = Flow { is_open: true, protocol, destination, backend, has_reply };
         assert_eq!(Rotation::choose(&state).is_stale(&flow, &[state.machine.address]), want, "{name}");
     }
 }

@@ -10,6 +10,7 @@ use proa_fleet_model::{
     cluster::Cluster,
     registry::{PREFIX, Revision},
     service::{
+        certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX},
         commands::{self, Outcome},
         container::{Confidential, SecretBytes},
         name::Name,
@@ -23,6 +24,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Api, MAX_ATTEMPTS, contended, is_json, no_store};
 use crate::{
+    certificates,
     http::{Body, json, read_body_up_to},
     people::User,
     route::ServiceRoute,
@@ -97,7 +99,7 @@ impl Api {
     async fn records_of(&self, name: &str) -> Result<Cluster, ApiError> {
         let own = ["services", "versions", "replicas", "units", "states"]
             .map(|kind| format!("{PREFIX}{kind}/{name}"));
-        let shared = ["secrets", "machines"].map(|kind| format!("{PREFIX}{kind}/"));
+        let shared = ["secrets", "orders", "machines"].map(|kind| format!("{PREFIX}{kind}/"));
         let places: Vec<Place> = own.into_iter().chain(shared).map(Place::Under).collect();
         Ok(Cluster::from_entries(self.store.read_together(&places).await.map_err(no_store)?.entries))
     }
@@ -186,13 +188,24 @@ impl Api {
 
     async fn set_secret(&self, name: &Name, request: Request<Incoming>) -> Result<Report, ApiError> {
         let SecretBytes(value) = read(request, MAX_SECRET_BYTES.div_ceil(3) * 4 + 2).await?;
+        let refuse = |reason: String| ApiError::new(400, format!("secret {name}: {reason}"));
+        if name.as_str() == ACCOUNT_SECRET || name.as_str().starts_with(ACME_PREFIX) {
+            return Err(refuse(format!(
+                "the name is reserved for ACME; name your own certificate {OWN_PREFIX}NAME"
+            )));
+        }
+        let parsed = name.as_str().starts_with(OWN_PREFIX).then(|| certificates::parse(&value));
+        let certificate = parsed.transpose().map_err(refuse)?.map(|(certificate, _)| certificate);
+        let updated_unix_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        if certificate.as_ref().is_some_and(|it| it.not_after_unix_s < updated_unix_s) {
+            return Err(refuse("the certificate has expired".to_owned()));
+        }
         let cluster = self.cluster().await?;
         let old = cluster.catalog().secrets.get(name).map(|secret| &secret.id);
         let mut report = Report::default();
         if self.readable(old).await?.as_ref() != Some(&value) {
             let (id, envelope) = self.vault().seal(&value).await.map_err(unavailable)?;
-            let record =
-                SecretRecord { id, updated_unix_s: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() };
+            let record = SecretRecord { id, updated_unix_s, certificate };
             report =
                 self.apply(|it, _| Ok(commands::set_secret(it, name, &record, envelope.clone()))).await?;
         }

@@ -50,8 +50,15 @@ pub fn probe(instance: &Instance, check: &HealthCheck, image: &Value) -> Probe {
         return Probe::Command(command, schedule(check, &image["Healthcheck"]));
     }
     let tcp = instance.network.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-    let ports: Vec<u16> = tcp.map(|port| port.target).collect();
+    let routed =
+        instance.network.routes.iter().filter_map(|route| route.port.or_else(|| exposed_port(image)));
+    let ports: Vec<u16> = tcp.map(|port| port.target).chain(routed).collect();
     if ports.is_empty() { Probe::Running } else { Probe::Ports(ports) }
+}
+
+/// The lowest TCP port that an image exposes.
+pub fn exposed_port(image: &Value) -> Option<u16> {
+    image["ExposedPorts"].as_object()?.keys().flat_map(|port| port.trim_end_matches("/tcp").parse()).min()
 }
 
 fn command(check: &HealthCheck, image: &Value) -> Option<Vec<String>> {

@@ -5,6 +5,7 @@ use std::ops::Deref;
 
 use serde::de::DeserializeOwned;
 
+use super::certificates::Order;
 use super::name::Name;
 use super::records::{CatalogKey, Replica, SecretId, SecretRecord, ServiceRecord, Version, VolumeRecord};
 use crate::registry::{Entry, Millis, Revision};
@@ -40,6 +41,8 @@ pub struct Catalog {
     pub volumes: BTreeMap<String, Stored<VolumeRecord>>,
     /// Named secrets.
     pub secrets: BTreeMap<Name, Stored<SecretRecord>>,
+    /// ACME orders, by the name of their secret.
+    pub orders: BTreeMap<Name, Stored<Order>>,
     /// All encrypted values.
     pub envelopes: BTreeSet<SecretId>,
     /// The last run of each persistent timer.
@@ -59,6 +62,7 @@ impl Catalog {
             CatalogKey::Replica(name, number) => set(&mut self.replicas, (name, number), entry),
             CatalogKey::Volume(id) => set(&mut self.volumes, id, entry),
             CatalogKey::Secret(name) => set(&mut self.secrets, name, entry),
+            CatalogKey::Order(name) => set(&mut self.orders, name, entry),
             CatalogKey::Timer(unit) => set(&mut self.timers, unit, entry),
             CatalogKey::Envelope(id) => {
                 self.envelopes.remove(&id);

@@ -96,9 +96,7 @@ pub fn rollback(catalog: &Catalog, name: &Name, to: Option<u32>) -> Outcome {
     let submission = catalog.services[name].revision.0;
     let mut version = Version { cause: Cause::Rollback(number), submission, ..old.clone() };
     check_count(name, &version.spec, record.replicas)?;
-    Ports::except(catalog, |other| other == name)
-        .claim(name, &mut version.spec.network.ports)
-        .map_err(conflict)?;
+    Ports::except(catalog, |other| other == name).claim(name, &mut version.spec.network).map_err(conflict)?;
     record.attempted_secrets = catalog.resolve_secrets(&version.spec.secrets).unwrap_or_default();
     let is_cancel = record.stable == Some(number);
     if is_cancel {

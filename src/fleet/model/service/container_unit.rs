@@ -30,7 +30,7 @@ fn header(description: &str) -> Vec<UnitOption> {
 pub fn run(instance: &Instance) -> Vec<UnitOption> {
     let stop_ms = instance.container.stop_timeout_ms.unwrap_or(DEFAULT_STOP_TIMEOUT_MS);
     let mut options = header(&format!("Replica {} of {}", instance.slot, instance.service));
-    if !instance.network.networks.is_empty() {
+    if instance.network.needs_netd() {
         options.extend(["Wants", "After"].map(|name| option("Unit", name, "netd.service")));
     }
     options.extend([

@@ -29,6 +29,7 @@ pub(super) fn fields(
         ("health check", before.health_check != after.health_check),
         ("labels", before.labels != after.labels),
         ("ports", a.network.ports != b.network.ports),
+        ("routes", a.network.routes != b.network.routes),
         ("networks", a.network.networks != b.network.networks),
         ("placement", a.placement != b.placement),
         ("update policy", (a.update, a.rollback) != (b.update, b.rollback)),

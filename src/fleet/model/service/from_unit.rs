@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::container::Confidential;
 use super::name::Name;
+use super::network::Network;
+use super::route::{PROXY_PORTS, Route};
 use super::spec::{
     Attribute, Constraint, Definition, Placement, Resources, Spec, Stack, UpdatePolicy, Volume, Workload,
 };
@@ -13,7 +15,8 @@ use crate::unit_file::UnitFile;
 use crate::unit_name::{UnitName, UnitType};
 
 /// The `[X-Fleet]` options that only `fleetctl up` reads.
-pub const OPTIONS: [&str; 5] = ["Replicas", "UpdateOrder", "UpdateMonitor", "ReserveCPU", "ReserveMemory"];
+pub const OPTIONS: [&str; 6] =
+    ["Replicas", "Route", "UpdateOrder", "UpdateMonitor", "ReserveCPU", "ReserveMemory"];
 
 /// The stack whose only service runs this file.
 ///
@@ -39,7 +42,10 @@ pub fn stack(unit: &UnitName, file: &UnitFile) -> Result<Stack, String> {
     }
     let instance = super::records::unit_name(&name, 1);
     let asks = Requirements::of(&instance, file).map_err(|error| error.to_string())?;
-    let usage = Usage::of(file);
+    let routes = file.options().iter().filter(|it| is_fleet(&it.section) && it.name == "Route");
+    let routes: Vec<Route> = routes.map(|it| route(&it.value)).collect::<Result<_, _>>()?;
+    let mut usage = Usage::of(file);
+    usage.is_exclusive |= !routes.is_empty();
     let mut placement = placement(&instance, &asks);
     placement.reserve = reservation(file)?;
     placement.max_per_machine = placement.max_per_machine.or(usage.is_exclusive.then_some(1));
@@ -58,6 +64,7 @@ pub fn stack(unit: &UnitName, file: &UnitFile) -> Result<Stack, String> {
             .keys()
             .map(|it| it.parse().map_err(|error| format!("{error}")))
             .collect::<Result<_, _>>()?,
+        network: Network { routes, ..Network::default() },
         ..Spec::default()
     };
     let replicas = value(file, "Replicas", "a whole number", |text| text.parse().ok())?;
@@ -66,6 +73,16 @@ pub fn stack(unit: &UnitName, file: &UnitFile) -> Result<Stack, String> {
     }
     let definition = Definition { replicas, spec, confidential: Confidential::default() };
     Ok(Stack { name: name.clone(), services: BTreeMap::from([(name, definition)]) })
+}
+
+fn route(value: &str) -> Result<Route, String> {
+    let route: Route = value.parse().map_err(|error| format!("Route=: {error}"))?;
+    match route.port {
+        Some(port) if !PROXY_PORTS.contains(&port) => Ok(route),
+        _ => Err(format!(
+            "Route={route}: expected port=PORT with the unit's port on its machine, other than 80 or 443"
+        )),
+    }
 }
 
 pub(super) fn varies_by_instance(text: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Services: a template, a replica count and a history of versions, which a planner turns into units.
 
 pub mod catalog;
+pub mod certificates;
 pub mod commands;
 pub mod container;
 pub mod container_unit;
@@ -16,6 +17,7 @@ pub mod plan;
 mod ports;
 pub mod records;
 mod rollout;
+pub mod route;
 pub mod spec;
 pub mod status;
 pub mod submit;

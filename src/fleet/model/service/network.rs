@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Networks, DNS names and published ports. Empty for a service outside the service network.
+use super::route::Route;
+
+/// Networks, DNS names, published ports and routes. Empty for a service outside the service network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Network {
@@ -17,6 +19,16 @@ pub struct Network {
     /// DNS servers for names outside the cluster, in place of the machine's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns: Vec<IpAddr>,
+    /// HTTP routes. Without `networks`, their ports are those of the replica's machine.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
+}
+
+impl Network {
+    /// Whether the service's replicas register with the network daemon.
+    pub fn needs_netd(&self) -> bool {
+        !self.networks.is_empty() || !self.routes.is_empty()
+    }
 }
 
 /// A service's membership in one network.

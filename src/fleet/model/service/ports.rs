@@ -1,4 +1,4 @@
-//! The allocation of published ports, each of which belongs to one service in the whole cluster.
+//! The allocation of published ports and routes, each of which belongs to one service in the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 
 use super::catalog::Catalog;
 use super::name::Name;
-use super::network::{Protocol, PublishedPort};
+use super::network::{Network, Protocol, PublishedPort};
+use super::route::{PROXY_PORTS, Route};
 use super::spec::Stack;
 
 /// Ports that the cluster chooses from: Swarm's range, below the kernel's ephemeral ports.
@@ -25,6 +26,8 @@ type Owner<'a> = (&'a Name, Option<IpAddr>);
 pub(super) struct Ports<'a> {
     catalog: &'a Catalog,
     owners: BTreeMap<(u16, Protocol), Vec<Owner<'a>>>,
+    /// The owners of routes, by URL.
+    routes: BTreeMap<String, &'a Name>,
     /// Ports that the submitted services have or ask for, which are not chosen dynamically.
     requested: BTreeSet<u16>,
 }
@@ -43,20 +46,22 @@ impl<'a> Ports<'a> {
     /// The ports of all other services, including those that a rollback would need again.
     pub fn except(catalog: &'a Catalog, is_excepted: impl Fn(&Name) -> bool) -> Self {
         let mut owners: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut routes = BTreeMap::new();
         for (name, service) in catalog.services.iter().filter(|(name, _)| !is_excepted(name)) {
             let numbers = service.stable.into_iter().chain([service.target]);
-            for port in
-                numbers.filter_map(|it| catalog.version(name, it)).flat_map(|it| &it.spec.network.ports)
-            {
-                owners.entry((port.published, port.protocol)).or_default().push((name, port.address));
+            for network in numbers.filter_map(|it| Some(&catalog.version(name, it)?.spec.network)) {
+                for port in &network.ports {
+                    owners.entry((port.published, port.protocol)).or_default().push((name, port.address));
+                }
+                routes.extend(network.routes.iter().map(|route| (route.url(), name)));
             }
         }
-        Self { catalog, owners, requested: BTreeSet::new() }
+        Self { catalog, owners, routes, requested: BTreeSet::new() }
     }
 
-    /// Gives a service its ports, and chooses those that are 0. The error is for users.
-    pub fn claim(&mut self, service: &'a Name, ports: &mut [PublishedPort]) -> Result<(), String> {
-        for port in ports {
+    /// Gives a service its ports and routes, and chooses the ports that are 0. The error is for users.
+    pub fn claim(&mut self, service: &'a Name, network: &mut Network) -> Result<(), String> {
+        for port in &mut network.ports {
             if port.published == 0 {
                 port.published = self.choose(service, port).ok_or("no free port is left to publish")?;
             }
@@ -78,7 +83,22 @@ impl<'a> Ports<'a> {
             }
             owners.push((service, port.address));
         }
-        Ok(())
+        self.claim_routes(service, &network.routes)
+    }
+
+    fn claim_routes(&mut self, service: &'a Name, routes: &[Route]) -> Result<(), String> {
+        for route in routes {
+            if let Some(owner) = self.routes.insert(route.url(), service) {
+                return Err(format!("{} is already routed to {owner}", route.url()));
+            }
+        }
+        let publisher = |port| Some((port, self.owners.get(&(port, Protocol::Tcp))?.first()?.0));
+        match PROXY_PORTS.into_iter().find_map(publisher).zip(self.routes.values().next()) {
+            Some(((port, owner), routed)) => Err(format!(
+                "{owner} publishes port {port}, which the routes of {routed} need; give {owner} a route or another port"
+            )),
+            None => Ok(()),
+        }
     }
 
     fn choose(&self, service: &Name, port: &PublishedPort) -> Option<u16> {

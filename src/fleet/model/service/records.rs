@@ -8,6 +8,7 @@
 //! | `volumes/<id>` | [`VolumeRecord`] | engine and API |
 //! | `secrets/<name>` | [`SecretRecord`] | API |
 //! | `envelopes/<id>` | the encrypted key of one secret value | API |
+//! | `orders/<secret>` | [`super::certificates::Order`] | netd |
 //! | `locks/<name>` | the holder, under its machine's lease | agent |
 //! | `timers/<unit>` | the time of the last run | engine |
 //! | `submissions` | empty; its revision serializes `fleetctl up` | API |
@@ -20,7 +21,7 @@ use std::fmt;
 use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
-use super::{is_default, name::Name, network::Network, spec::Spec};
+use super::{certificates::Certificate, is_default, name::Name, network::Network, spec::Spec};
 use crate::registry::{Key, id_text};
 use crate::unit_name::UnitName;
 
@@ -37,6 +38,7 @@ pub enum CatalogKey {
     Volume(String),
     Secret(Name),
     Envelope(SecretId),
+    Order(Name),
     Lock(String),
     Timer(UnitName),
     Submissions,
@@ -51,6 +53,7 @@ impl CatalogKey {
             ["volumes", id @ ..] => Self::Volume(id.join("/")),
             ["secrets", name] => Self::Secret(name.parse().ok()?),
             ["envelopes", id] => Self::Envelope(id.parse().ok()?),
+            ["orders", name] => Self::Order(name.parse().ok()?),
             ["locks", name @ ..] => Self::Lock(name.join("/")),
             ["timers", unit] => Self::Timer(unit.parse().ok()?),
             ["submissions"] => Self::Submissions,
@@ -68,6 +71,7 @@ impl fmt::Display for CatalogKey {
             Self::Volume(id) => write!(f, "volumes/{id}"),
             Self::Secret(name) => write!(f, "secrets/{name}"),
             Self::Envelope(id) => write!(f, "envelopes/{id}"),
+            Self::Order(name) => write!(f, "orders/{name}"),
             Self::Lock(name) => write!(f, "locks/{name}"),
             Self::Timer(unit) => write!(f, "timers/{unit}"),
             Self::Submissions => f.write_str("submissions"),
@@ -269,6 +273,9 @@ pub struct SecretRecord {
     pub id: SecretId,
     /// The time when it was set.
     pub updated_unix_s: u64,
+    /// The properties of the value, if it is a certificate for routes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub certificate: Option<Certificate>,
 }
 
 /// The start of the names of secrets that hold registry logins, which every machine receives.

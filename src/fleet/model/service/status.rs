@@ -9,7 +9,7 @@ use super::name::Name;
 use super::network::PublishedPort;
 use super::observation::{Health, Observation};
 use super::records::{Cause, Failure, Phase, Replica, ServiceRecord, Version, Waiting, unit_name};
-use super::{template, volumes};
+use super::{certificates, template, volumes};
 use crate::cluster::Cluster;
 use crate::unit_name::UnitName;
 
@@ -33,6 +33,9 @@ pub struct ServiceStatus {
     pub ready: u32,
     /// Its published ports.
     pub ports: Vec<PublishedPort>,
+    /// Its HTTP routes.
+    #[serde(default)]
+    pub routes: Vec<RouteStatus>,
     /// The reason why it makes no progress.
     pub waiting: Option<Waiting>,
     /// The failure of its last deployment.
@@ -41,6 +44,19 @@ pub struct ServiceStatus {
     pub replicas: Vec<ReplicaStatus>,
     /// Its versions, oldest first.
     pub history: Vec<VersionStatus>,
+}
+
+/// One HTTP route.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteStatus {
+    /// Its scheme, host and path prefix.
+    pub url: String,
+    /// Its service.
+    pub service: Name,
+    /// The replicas' port, unless the image determines it.
+    pub port: Option<u16>,
+    /// The state of its host's certificate.
+    pub certificate: Option<String>,
 }
 
 /// The overall state of a service.
@@ -152,6 +168,12 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord) -> Option<Ser
         Some(_) if !record.removing => State::Updating,
         Some(_) | None => state(record, &replicas, desired),
     };
+    let routes = spec.network.routes.iter().map(|route| RouteStatus {
+        url: route.url(),
+        service: name.clone(),
+        port: route.port,
+        certificate: route.tls_host().map(|host| certificates::describe(catalog, host)),
+    });
     Some(ServiceStatus {
         name: name.clone(),
         stack: record.stack.clone(),
@@ -161,6 +183,7 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord) -> Option<Ser
         desired,
         ready: replicas.iter().filter(|it| it.is_ready()).count() as u32,
         ports: spec.network.ports.clone(),
+        routes: routes.collect(),
         waiting: record.waiting.clone(),
         failure: record.failure.clone(),
         replicas,

@@ -10,6 +10,7 @@ use super::container::{Confidential, PullPolicy};
 use super::name::Name;
 use super::ports::Ports;
 use super::records::{CatalogKey, Cause, SecretId, ServiceRecord, Version};
+use super::route::MAX_ROUTES;
 use super::spec::{Definition, Spec, Stack, Workload};
 use super::{difference, template, volumes};
 use crate::api::ApiError;
@@ -123,6 +124,7 @@ pub fn validate(stack: &Stack) -> Result<(), ApiError> {
         }
         let limits = [
             (json(spec).len(), MAX_SPEC_BYTES, "bytes of options, mounts and ports"),
+            (spec.network.routes.len(), MAX_ROUTES, "routes"),
             (spec.volumes.len(), MAX_VOLUMES, "volumes"),
             (spec.secrets.len(), MAX_SECRETS, "external secrets"),
         ];
@@ -201,7 +203,7 @@ pub fn submit(
         let (definition, sealed) = (&stack.services[name], sealed.get(name).cloned().unwrap_or_default());
         let mut spec = definition.spec.clone();
         check_existing(catalog, &stack.name, name, &spec).map_err(conflict)?;
-        ports.claim(name, &mut spec.network.ports).map_err(conflict)?;
+        ports.claim(name, &mut spec.network).map_err(conflict)?;
         let secrets = catalog.resolve_secrets(&spec.secrets).map_err(|secret| {
             conflict(format!(
                 "the secret {secret} does not exist; create it with fleetctl secret set {secret}"

@@ -4,6 +4,7 @@ use super::container::{CONFIDENTIAL_FILE, Container, Instance, PullPolicy};
 use super::container_unit::{self, option};
 use super::name::Name;
 use super::records::{Phase, Replica, Version};
+use super::route::Route;
 use super::spec::{Spec, Workload};
 use crate::requirements::SECTION;
 use crate::unit_file::{UnitFile, UnitOption};
@@ -43,7 +44,7 @@ pub(super) fn unit(stack: &Name, service: &Name, version: &Version, replica: &Re
 pub(super) fn workload(stack: &Name, service: &Name, version: &Version, slot: u32) -> Vec<UnitOption> {
     let mut options = match &version.spec.workload {
         Workload::Container(_) => container_unit::run(&instance(stack, service, version, slot)),
-        Workload::Unit(text) => from_text(text, version),
+        Workload::Unit(text) => with_routes(from_text(text, version), &version.spec.network.routes),
     };
     let named = version.secrets.iter().map(|(name, id)| (name.as_str(), id));
     let secrets = version.confidential.iter().map(|id| (CONFIDENTIAL_FILE, id)).chain(named);
@@ -72,6 +73,19 @@ fn instance(stack: &Name, service: &Name, version: &Version, slot: u32) -> Insta
         container,
         network: network.clone(),
     }
+}
+
+/// Puts a unit into rotation after its own start commands, and drains it before its own stop commands.
+fn with_routes(mut options: Vec<UnitOption>, routes: &[Route]) -> Vec<UnitOption> {
+    if !routes.is_empty() {
+        let arguments: String = routes.iter().map(|route| format!(" \"{route}\"")).collect();
+        let first_stop = options.iter().position(|it| it.name == "ExecStop").unwrap_or(options.len());
+        options.insert(first_stop, option("Service", "ExecStop", "-+/usr/bin/netd drain %n"));
+        options.push(option("Service", "ExecStartPost", format!("+/usr/bin/netd register %n{arguments}")));
+        options.push(option("Service", "ExecStopPost", "-+/usr/bin/netd unregister %n"));
+        options.extend(["Wants", "After"].map(|name| option("Unit", name, "netd.service")));
+    }
+    options
 }
 
 fn from_text(text: &str, version: &Version) -> Vec<UnitOption> {

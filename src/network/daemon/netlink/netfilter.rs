@@ -24,6 +24,9 @@ const CTA_IP_V4_DST: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
+/// `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP` and `CTA_PROTOINFO_TCP_STATE`.
+const TCP_STATE: [u16; 3] = [4, 1, 1];
+const TCP_CONNTRACK_LAST_ACK: u8 = 6;
 const IPS_SEEN_REPLY: u32 = 2;
 
 /// A netfilter socket. Keep it open: closing one waits for the cleanup of recent nftables transactions.
@@ -42,6 +45,12 @@ impl Netfilter {
     pub fn generation(&self) -> io::Result<u32> {
         let parse = |message: &[u8]| value(message, 4, &[NFTA_GEN_ID]).map(u32::from_be_bytes);
         self.0.query(NFT_MSG_GETGEN, 0, header(), parse)?.pop().ok_or_else(malformed)
+    }
+
+    /// Whether a TCP or UDP entry matches.
+    pub fn has_flow(&self, matches: impl Fn(&Flow) -> bool) -> io::Result<bool> {
+        let select = |message: &[u8]| flow(message).filter(&matches).map(drop);
+        Ok(!self.0.query(IPCTNL_MSG_CT_GET, libc::NLM_F_DUMP, header(), select)?.is_empty())
     }
 
     /// Deletes the matching TCP and UDP entries.
@@ -73,5 +82,6 @@ fn flow(message: &[u8]) -> Option<Flow> {
         destination: address(CTA_TUPLE_ORIG, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?,
         backend: address(CTA_TUPLE_REPLY, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
         has_reply: u32::from_be_bytes(value(message, 4, &[CTA_STATUS])?) & IPS_SEEN_REPLY != 0,
+        is_open: value(message, 4, &TCP_STATE).is_some_and(|[state]| state < TCP_CONNTRACK_LAST_ACK),
     })
 }

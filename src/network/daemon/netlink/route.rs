@@ -11,6 +11,7 @@ use crate::tolerate;
 const CREATE: i32 = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
 const INET: u8 = libc::AF_INET as u8;
+const LOOPBACK: u32 = 1;
 const VETH_INFO_PEER: u16 = 1;
 const IFLA_VXLAN_ID: u16 = 1;
 const IFLA_VXLAN_LEARNING: u16 = 7;
@@ -28,6 +29,7 @@ const RULE_PRIORITY: u32 = 100;
 pub struct Link {
     pub index: u32,
     pub mtu: u32,
+    pub mac: Option<[u8; 6]>,
 }
 
 /// An object that the kernel needs for forwarding. The `u32` in first place is an interface index.
@@ -35,6 +37,10 @@ pub struct Link {
 pub enum Entry {
     /// A /32 address of the interface.
     Address(u32, Ipv4Addr),
+    /// A route that makes an address local although no interface has it.
+    LocalRoute(Ipv4Addr),
+    /// An address of the loopback interface, with a label that keeps daemons from advertising it as their own.
+    FloatingAddress(Ipv4Addr),
     /// A permanent ARP entry.
     Neighbour(u32, Ipv4Addr, [u8; 6]),
     /// The outer destination for a MAC address in a VXLAN interface's forwarding database.
@@ -53,6 +59,14 @@ pub struct Routing(Netlink);
 /// `struct ifinfomsg` that sets `flags`, and the interface's name.
 fn link(name: &str, flags: i32) -> Payload {
     Payload::new(&[&[0; 8], &flags.to_ne_bytes(), &flags.to_ne_bytes()]).text(IFLA_IFNAME, name)
+}
+
+fn mac(link: &[u8]) -> Option<[u8; 6]> {
+    value(link, 16, &[libc::IFLA_ADDRESS])
+}
+
+fn address(index: u32, address: Ipv4Addr) -> Payload {
+    Payload::new(&[&[INET, 32, 0, 0], &index.to_ne_bytes()]).bytes(libc::IFA_LOCAL, &address.octets())
 }
 
 fn neighbour(family: u8, flags: u8, index: u32, address: Ipv4Addr, mac: [u8; 6]) -> Payload {
@@ -79,9 +93,24 @@ impl Entry {
     /// The `RTM_NEW*` message. The type of the matching `RTM_DEL*` is one higher.
     fn encode(self) -> (u16, Payload) {
         match self {
-            Self::Address(index, address) => {
-                let header = Payload::new(&[&[INET, 32, 0, 0], &index.to_ne_bytes()]);
-                (libc::RTM_NEWADDR, header.bytes(libc::IFA_LOCAL, &address.octets()))
+            Self::Address(index, ip) => (libc::RTM_NEWADDR, address(index, ip)),
+            Self::LocalRoute(ip) => {
+                let header = [
+                    INET,
+                    32,
+                    0,
+                    0,
+                    libc::RT_TABLE_LOCAL,
+                    libc::RTPROT_STATIC,
+                    libc::RT_SCOPE_HOST,
+                    libc::RTN_LOCAL,
+                ];
+                let route = Payload::new(&[&header, &[0; 4]]).bytes(libc::RTA_DST, &ip.octets());
+                // The metric distinguishes it from the route that the kernel adds for an address.
+                (libc::RTM_NEWROUTE, route.number(libc::RTA_OIF, LOOPBACK).number(libc::RTA_PRIORITY, 1))
+            }
+            Self::FloatingAddress(ip) => {
+                (libc::RTM_NEWADDR, address(LOOPBACK, ip).text(libc::IFA_LABEL, "proa-floating"))
             }
             Self::Neighbour(index, address, mac) => {
                 (libc::RTM_NEWNEIGH, neighbour(INET, 0, index, address, mac))
@@ -115,9 +144,15 @@ impl Routing {
     pub fn link(&self, name: &str) -> io::Result<Link> {
         let parse = |message: &[u8]| {
             let (index, mtu) = (field(message, 4)?, value(message, 16, &[IFLA_MTU])?);
-            Some(Link { index: u32::from_ne_bytes(index), mtu: u32::from_ne_bytes(mtu) })
+            Some(Link { index: u32::from_ne_bytes(index), mtu: u32::from_ne_bytes(mtu), mac: mac(message) })
         };
         self.0.query(libc::RTM_GETLINK, 0, link(name, 0), parse)?.pop().ok_or_else(malformed)
+    }
+
+    /// Whether one of the machine's interfaces has this Ethernet address.
+    pub fn has_mac(&self, address: [u8; 6]) -> bool {
+        let all = self.0.query(libc::RTM_GETLINK, libc::NLM_F_DUMP, Payload::new(&[&[0; 16]]), mac);
+        all.is_ok_and(|all| all.contains(&address))
     }
 
     /// Brings an interface up with an MTU, and returns its index.
@@ -159,8 +194,8 @@ impl Routing {
 
     /// Adds or replaces an entry.
     pub fn add(&self, entry: Entry) -> io::Result<()> {
-        let flags = if matches!(entry, Entry::MarkRule(_) | Entry::Address(..)) { CREATE } else { REPLACE };
         let (kind, payload) = entry.encode();
+        let flags = if matches!(kind, libc::RTM_NEWRULE | libc::RTM_NEWADDR) { CREATE } else { REPLACE };
         tolerate(self.0.execute(kind, flags, payload), &[libc::EEXIST])
     }
 

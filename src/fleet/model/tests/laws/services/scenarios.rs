@@ -19,7 +19,7 @@ fn waiting(world: &Simulation, service: &str) -> String {
 
 fn set_secret(world: &mut Simulation, id: &str) {
     let envelope = Op::Put { key: format!("/proa/fleet/envelopes/{id}"), value: Vec::new(), lease: None };
-    let record = SecretRecord { id: named(id), updated_unix_s: 0 };
+    let record = SecretRecord { id: named(id), updated_unix_s: 0, certificate: None };
     world.apply(Ok(commands::set_secret(&world.store.cluster, &named("token"), &record, envelope))).unwrap();
 }
 

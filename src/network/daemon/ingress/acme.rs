@@ -1,0 +1,161 @@
+//! Orders and renews certificates by ACME with the HTTP-01 challenge (RFC 8555).
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeType, Identifier, Key, NewOrder, OrderStatus, RetryPolicy,
+};
+use proa_fleet_daemon::certificates::{CertificateStore, Error, parse};
+use proa_fleet_model::{
+    service::{
+        catalog::Catalog,
+        certificates::{self, ACCOUNT_SECRET, ORDER_TIMEOUT_S},
+        container::SecretBytes,
+        records::SecretRecord,
+    },
+    txn::Op,
+};
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use super::{Demand, acme_http::Client};
+use crate::config::Acme;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for all machines to start their proxy and to learn of a new host or account.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
+/// Attempts to store a result. A lost certificate counts against the CA's rate limit.
+const COMMIT_ATTEMPTS: usize = 10;
+
+/// The value of the account's secret. The key identifies the cluster's account at any CA.
+#[derive(Serialize, Deserialize)]
+pub struct AccountKey {
+    pkcs8: SecretBytes,
+    pub thumbprint: String,
+}
+
+impl AccountKey {
+    pub async fn load(store: &CertificateStore, catalog: &Catalog) -> Result<Option<Self>, Error> {
+        let Some(secret) = catalog.secrets.get(&ACCOUNT_SECRET.parse()?) else { return Ok(None) };
+        let key: Self = serde_json::from_slice(&store.open(&secret.id).await?)?;
+        let is_valid =
+            key.thumbprint.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        if is_valid { Ok(Some(key)) } else { Err(format!("{ACCOUNT_SECRET} is corrupt").into()) }
+    }
+}
+
+fn now_unix_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+pub(super) async fn run(store: CertificateStore, config: Acme, mut demand: watch::Receiver<Option<Demand>>) {
+    let is_active = |it: &Option<Demand>| it.as_ref().is_some_and(|it| it.may_order && !it.hosts.is_empty());
+    while !config.directory.is_empty() {
+        let Ok(Some(Demand { hosts, .. })) = demand.wait_for(is_active).await.map(|it| it.clone()) else {
+            return;
+        };
+        if let Err(error) = renew(&store, &config, &hosts).await {
+            tracing::debug!("cannot check the certificates: {error}");
+        }
+        let _ = timeout(CHECK_INTERVAL, demand.changed()).await;
+    }
+}
+
+async fn renew(store: &CertificateStore, config: &Acme, hosts: &BTreeSet<String>) -> Result<(), Error> {
+    let (catalog, _) = store.read().await?;
+    for host in hosts {
+        let Some(claim) = certificates::claim(&catalog, host, now_unix_s()) else { continue };
+        if !store.commit(&claim).await? {
+            continue;
+        }
+        let result = timeout(Duration::from_secs(ORDER_TIMEOUT_S - 10), obtain(store, config, host)).await;
+        let result = result
+            .unwrap_or_else(|_| Err("the order has timed out".into()))
+            .map_err(|error| error.to_string());
+        match &result {
+            Ok(_) => tracing::info!("obtained a certificate for {host}"),
+            Err(error) => tracing::warn!("cannot obtain a certificate for {host}: {error}"),
+        }
+        let txn = certificates::finish(&catalog, host, result, now_unix_s());
+        retry(|| store.commit(&txn)).await?;
+    }
+    let cleanup = certificates::cleanup(&catalog, hosts, now_unix_s());
+    if !cleanup.ops.is_empty() {
+        store.commit(&cleanup).await?;
+    }
+    Ok(())
+}
+
+async fn retry<T, F: Future<Output = Result<T, Error>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
+    for _ in 1..COMMIT_ATTEMPTS {
+        if let Ok(value) = attempt().await {
+            return Ok(value);
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    attempt().await
+}
+
+/// Finds or registers the account of the cluster's key, and generates that key on first use.
+async fn account(store: &CertificateStore, config: &Acme) -> Result<Account, Error> {
+    for _ in 0..2 {
+        let stored = AccountKey::load(store, &store.read().await?.0).await?;
+        let der = match &stored {
+            Some(key) => PrivatePkcs8KeyDer::from(key.pkcs8.0.clone()),
+            None => Key::generate_pkcs8()?.1,
+        };
+        let key = (Key::from_pkcs8_der(der.clone_key())?, der.clone_key().into());
+        let builder = Account::builder_with_http(Box::new(Client::new(config.ca_file.clone())?));
+        let (account, _) = builder.create_from_key(key, config.directory.clone()).await?;
+        if stored.is_some() {
+            return Ok(account);
+        }
+        let new = AccountKey {
+            pkcs8: SecretBytes(der.secret_pkcs8_der().to_vec()),
+            thumbprint: account.key_thumbprint().to_owned(),
+        };
+        let (secret, envelope) = store.seal(&serde_json::to_vec(&new)?, None).await?;
+        if store.commit(&certificates::create_account(&secret, envelope)).await? {
+            return Ok(account);
+        }
+    }
+    Err(format!("the secret {ACCOUNT_SECRET} is unreadable").into())
+}
+
+async fn obtain(store: &CertificateStore, config: &Acme, host: &str) -> Result<(SecretRecord, Op), Error> {
+    let account = account(store, config).await?;
+    if !config.email.is_empty() {
+        account.update_contacts(&[&format!("mailto:{}", config.email)]).await?;
+    }
+    let identifiers = [host.parse().map_or_else(|_| Identifier::Dns(host.to_owned()), Identifier::Ip)];
+    let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
+    sleep(PROPAGATION_DELAY).await;
+    let mut authorizations = order.authorizations();
+    while let Some(mut authorization) = authorizations.next().await.transpose()? {
+        if authorization.status == AuthorizationStatus::Pending {
+            let challenge = authorization.challenge(ChallengeType::Http01);
+            challenge.ok_or("the CA offers no HTTP-01 challenge")?.set_ready().await?;
+        }
+    }
+    if order.poll_ready(&POLLING).await? != OrderStatus::Ready {
+        let mut authorizations = order.authorizations();
+        let mut failed = authorizations.next().await.ok_or("the CA has rejected the order")??;
+        let cause =
+            failed.refresh().await?.challenges.iter().find_map(|it| it.error.as_ref()?.detail.clone());
+        return Err(format!("validation on port 80 failed: {}", cause.unwrap_or_default()).into());
+    }
+    let key = order.finalize().await?;
+    let (certificate, pem) = parse((order.poll_certificate(&POLLING).await? + &key).as_bytes())?;
+    if !certificate.names.contains(host) {
+        return Err("the CA has issued a certificate for another name".into());
+    }
+    retry(|| store.seal(pem.as_bytes(), Some(certificate.clone()))).await
+}

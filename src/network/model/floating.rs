@@ -1,0 +1,274 @@
+//! The election of the machine that holds the floating IP.
+//!
+//! The LAN is the arbiter, not the store. Candidates send an ARP probe for the address in every round, and the
+//! holder's kernel responds, so the address neither moves when a daemon stops nor stays put without a quorum.
+//! The holder probes too: a response means that a partition has healed and one of two holders must yield.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{range::Subnet, state::State};
+
+/// The number of machines that stand by. It bounds the broadcasts in a large cluster.
+pub const CANDIDATES: usize = 3;
+/// Unanswered probes after which the first candidate takes over: 2.4 to 2.8 s after a failure.
+const TAKEOVER_ROUNDS: u32 = 6;
+/// The additional wait of each further candidate, and of a machine that reaches no other.
+const RANK_ROUNDS: u32 = 3;
+/// Conflicts after which any holder yields, in case the other host never will.
+const MAX_CONFLICTS: u32 = 5;
+/// Rounds after which a holder without tunnels gives the other machines on its LAN their turn: 20 s.
+const UNFIT_ROUNDS: u32 = 50;
+/// The time for which a previous holder finishes its connections, 80 s. It outlasts the rest of a shutdown.
+const LEAVING_ROUNDS: u32 = 200;
+/// The time for which a machine's notice that it is leaving stays valid, 4 s.
+const NOTICE_ROUNDS: u32 = 10;
+/// A new holder announces the address in this many rounds.
+const ANNOUNCEMENTS: u32 = 5;
+/// The interval of later announcements, 4.8 s.
+const REFRESH_ROUNDS: u32 = 12;
+
+/// An Ethernet address.
+pub type Mac = [u8; 6];
+
+/// A machine's relation to the floating IP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// It does not have the address.
+    #[default]
+    Standby,
+    /// It has the address and responds to ARP.
+    Holder,
+    /// It finishes its connections, but no longer responds to ARP.
+    Leaving,
+}
+
+/// The result of the election on one machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Floating {
+    /// This machine's role.
+    pub role: Role,
+    /// The machine that is [`Role::Leaving`]. It gets the packets of connections that this one does not know.
+    pub previous: Option<Subnet>,
+    /// Whether this machine is leaving and another one has the address.
+    pub is_succeeded: bool,
+}
+
+/// The observations of one round.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Round {
+    /// This machine's address on the LAN.
+    pub mac: Mac,
+    /// Another host that has claimed the floating IP.
+    pub claimant: Option<Mac>,
+    /// Whether another machine has probed for it.
+    pub is_probed: bool,
+    /// A machine that has given notice that it is leaving.
+    pub notice: Option<Subnet>,
+    /// The number of candidates that precede this machine.
+    pub rank: usize,
+    /// Whether there are other machines and none is reachable.
+    pub is_isolated: bool,
+}
+
+/// One machine's part in the election. The counters are in rounds.
+#[derive(Clone, Debug, Default)]
+pub struct Election {
+    /// The current result.
+    pub floating: Floating,
+    silence: u32,
+    conflicts: u32,
+    unfit: u32,
+    since_change: u32,
+    since_notice: u32,
+    was_isolated: bool,
+}
+
+impl Election {
+    /// Continues after a restart.
+    pub fn resume(floating: Floating) -> Self {
+        Self { floating, ..Self::default() }
+    }
+
+    /// Hands the address over, if this machine has it.
+    pub fn leave(&mut self) {
+        if self.floating.role == Role::Holder {
+            self.change(Role::Leaving);
+        }
+    }
+
+    /// Updates the role. Returns the packets to send once it is applied.
+    pub fn advance(&mut self, round: &Round) -> Vec<Arp> {
+        let count =
+            |counter: &mut u32, holds: bool| *counter = if holds { counter.saturating_add(1) } else { 0 };
+        let is_active = self.floating.role != Role::Standby || round.rank < CANDIDATES;
+        count(&mut self.silence, is_active && round.claimant.is_none());
+        count(&mut self.conflicts, round.claimant.is_some());
+        count(&mut self.since_notice, round.notice.is_none());
+        self.since_change = self.since_change.wrapping_add(1);
+        self.unfit = if round.is_isolated { self.unfit.saturating_add(round.is_probed.into()) } else { 0 };
+        self.floating.previous =
+            round.notice.or(self.floating.previous.filter(|_| self.since_notice < NOTICE_ROUNDS));
+        if let Some(role) = self.next_role(round) {
+            self.change(role);
+        }
+        self.was_isolated = round.is_isolated;
+        self.floating.is_succeeded |= self.floating.role == Role::Leaving && round.claimant.is_some();
+        if self.floating.role == Role::Holder && round.claimant.is_some() {
+            // The other host may have redirected some clients.
+            self.since_change = 0;
+        }
+        let is_due = self.since_change < ANNOUNCEMENTS
+            || (self.since_change.is_multiple_of(REFRESH_ROUNDS) && !round.is_isolated);
+        let announces = self.floating.role == Role::Holder && round.claimant.is_none() && is_due;
+        announces.then_some(Arp::Announcement).into_iter().chain(is_active.then_some(Arp::Probe)).collect()
+    }
+
+    fn next_role(&self, round: &Round) -> Option<Role> {
+        let base = if self.floating.previous.is_some() { 1 } else { TAKEOVER_ROUNDS };
+        let turn = base + RANK_ROUNDS * (round.rank as u32 + u32::from(round.is_isolated));
+        let loses_to = |other| {
+            self.was_isolated || self.conflicts >= MAX_CONFLICTS || (self.conflicts > 2 && other < round.mac)
+        };
+        match self.floating.role {
+            Role::Standby if self.silence >= turn => Some(Role::Holder),
+            Role::Holder if round.claimant.is_some_and(loses_to) => Some(Role::Standby),
+            Role::Holder if self.unfit == UNFIT_ROUNDS && round.is_probed => Some(Role::Standby),
+            Role::Leaving if self.silence > RANK_ROUNDS * CANDIDATES as u32 => Some(Role::Holder),
+            Role::Leaving if self.since_change >= LEAVING_ROUNDS => Some(Role::Standby),
+            Role::Standby | Role::Holder | Role::Leaving => None,
+        }
+    }
+
+    fn change(&mut self, role: Role) {
+        self.floating = Floating { role, is_succeeded: false, ..self.floating };
+        (self.silence, self.conflicts, self.since_change) = (0, 0, 0);
+    }
+}
+
+/// The other machines that can take the address, in the order of their turns.
+pub fn candidates(state: &State) -> impl Iterator<Item = Subnet> {
+    let is_eligible = |subnet: &Subnet| {
+        state.cluster.subnets.get(subnet).is_some_and(|peer| peer.floating_ip == state.machine.floating_ip)
+    };
+    state.reachable().filter(is_eligible).filter(|subnet| Some(*subnet) != state.floating.previous)
+}
+
+/// The ARP packets of RFC 5227.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arp {
+    /// A request without a sender address, which changes no ARP cache.
+    Probe,
+    /// A packet whose sender has the address.
+    Announcement,
+}
+
+/// The hardware and protocol types and lengths of Ethernet and IPv4.
+const ARP_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
+
+impl Arp {
+    /// The packet, without its Ethernet header.
+    pub fn encode(self, sender: Mac, address: Ipv4Addr) -> Vec<u8> {
+        let source = if self == Self::Probe { Ipv4Addr::UNSPECIFIED } else { address };
+        [&ARP_HEADER[..], &[0, 1], &sender, &source.octets(), &[0; 6], &address.octets()].concat()
+    }
+
+    /// The kind and the sender of a packet about `address`.
+    pub fn decode(packet: &[u8], address: Ipv4Addr) -> Option<(Self, Mac)> {
+        let packet = packet.get(..28).filter(|packet| packet.starts_with(&ARP_HEADER))?;
+        let (sender, source, target) = (packet[8..14].try_into().ok()?, &packet[14..18], &packet[24..]);
+        if source == address.octets() {
+            return Some((Self::Announcement, sender));
+        }
+        (source == [0; 4] && target == address.octets()).then_some((Self::Probe, sender))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINES: usize = 4;
+
+    /// Machines whose kernels respond to the probes from the same side of a partition.
+    #[derive(Default)]
+    struct Lan {
+        machines: [Election; MACHINES],
+        inboxes: [Option<Mac>; MACHINES],
+        /// One bit for each machine.
+        partition: u8,
+        stopped: Option<usize>,
+    }
+
+    impl Lan {
+        fn with_role(&self, role: Role) -> Vec<usize> {
+            (0..MACHINES).filter(|index| self.machines[*index].floating.role == role).collect()
+        }
+
+        /// Returns the holders after these rounds.
+        fn run(&mut self, rounds: u32) -> Vec<usize> {
+            let (partition, stopped) = (self.partition, self.stopped);
+            for own in (0..rounds).flat_map(|_| 0..MACHINES).filter(|own| Some(*own) != stopped) {
+                let hears = |other: &usize| *other != own && (partition >> other ^ partition >> own) & 1 == 0;
+                let leaving = self.with_role(Role::Leaving).into_iter().find(hears);
+                let round = Round {
+                    mac: [own as u8; 6],
+                    claimant: self.inboxes[own].take(),
+                    is_probed: false,
+                    notice: leaving.map(|_| Subnet(Ipv4Addr::LOCALHOST)),
+                    rank: (0..own).filter(hears).filter(|other| Some(*other) != leaving).count(),
+                    is_isolated: !(0..MACHINES).any(|other| hears(&other)),
+                };
+                if self.machines[own].advance(&round).contains(&Arp::Probe) {
+                    self.inboxes[own] =
+                        self.with_role(Role::Holder).into_iter().find(hears).map(|it| [it as u8; 6]);
+                }
+            }
+            self.with_role(Role::Holder)
+        }
+    }
+
+    #[test]
+    fn any_partition_has_one_holder_on_each_side_and_one_in_all_soon_after_it_heals() {
+        for (partition, stopped) in
+            (1..15).flat_map(|bits| [None, Some(0), Some(1), Some(2)].map(|it| (bits, it)))
+        {
+            let mut lan = Lan::default();
+            assert_eq!(lan.run(50), [0]);
+            lan.partition = partition;
+            let sides: Vec<_> =
+                lan.run(TAKEOVER_ROUNDS + RANK_ROUNDS + 1).iter().map(|it| partition >> it & 1).collect();
+            assert!(sides == [0, 1] || sides == [1, 0], "{partition:04b}: {sides:?}");
+            (lan.partition, lan.stopped) = (0, stopped);
+            let holders = lan.run(MAX_CONFLICTS + 1);
+            assert_eq!(holders.len(), 1, "{partition:04b} with {stopped:?} stopped");
+            assert_eq!(lan.run(100), holders);
+        }
+    }
+
+    #[test]
+    fn a_handover_skips_a_stopped_candidate_and_is_undone_without_any() {
+        for (stopped, partition, rounds, successor) in [(None, 0, 2, 1), (Some(1), 0, 5, 2), (None, 1, 10, 0)]
+        {
+            let mut lan = Lan::default();
+            lan.run(50);
+            (lan.stopped, lan.partition) = (stopped, partition);
+            lan.machines[0].leave();
+            assert_eq!(lan.run(rounds)[0], successor);
+            assert_eq!(lan.run(LEAVING_ROUNDS)[0], successor);
+            assert!(lan.with_role(Role::Leaving).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_holder_without_tunnels_yields_once() {
+        let mut election = Election::resume(Floating { role: Role::Holder, ..Floating::default() });
+        let round = Round { is_isolated: true, is_probed: true, ..Round::default() };
+        let vacant = (0..1000).filter(|_| {
+            election.advance(&round);
+            election.floating.role == Role::Standby
+        });
+        assert_eq!(vacant.count() as u32, TAKEOVER_ROUNDS + RANK_ROUNDS);
+    }
+}
