@@ -226,8 +226,10 @@ pub static SERVICE: Kind = Object(&[
     ("credential_spec", Object(&[("config file registry", Text)])),
     ("provider", Object(&[("type", Required(&Text)), ("options", Named(&Short(short::single, &List(&Scalar))))])),
     ("models", Short(short::names, &Named(&Nullable(&Object(&[("endpoint_var model_var", Text)]))))),
-    ("x-proa", Object(&[("at_most_once", Bool)])),
+    ("x-proa", Object(&[("at_most_once", Bool), ("routes", Explicit(&List(&ROUTE)))])),
 ]);
+
+const ROUTE: Kind = Object(&[("url", Required(&Text)), ("port", Explicit(&Count)), ("strip_prefix", Bool)]);
 
 const ENV_FILE: Kind = Short(
     |node| short::field(node, "path"),

@@ -4,6 +4,7 @@
 
 mod limits;
 mod model;
+mod routes;
 mod translation;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -154,9 +154,6 @@ fn labels(service: &mut Service) {
             .confidential
             .labels
             .extend(labels.entries().map(|(name, value)| (name.to_owned(), value.string())));
-        if labels.entries().any(|(name, _)| name.starts_with("traefik.")) {
-            service.warn_at(labels, key, "Traefik labels are only set on the containers: Swarm's API is not provided; route to the service's name with Traefik's file provider");
-        }
     }
 }
 

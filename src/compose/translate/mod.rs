@@ -4,7 +4,10 @@ mod container;
 mod deploy;
 mod mounts;
 mod network;
+mod routes;
 mod shipping;
+mod traefik;
+mod traefik_rule;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -164,6 +167,7 @@ impl Service<'_> {
         container::translate(&mut self);
         deploy::translate(&mut self);
         network::translate(&mut self);
+        routes::translate(&mut self);
         mounts::translate(&mut self);
         shipping::secrets_and_configs(&mut self);
         self.findings.stack_bytes += self.confidential_bytes;
