@@ -8,7 +8,7 @@
 
 use crate::error::{Error, doing};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, UdpSocket},
     os::fd::OwnedFd,
     sync::{
@@ -21,6 +21,9 @@ use std::{
 
 /// The largest Ethernet frame that may pass; QEMU sends no larger one.
 const MOST_FRAME_BYTES: usize = 65536;
+
+/// The EtherType of ARP.
+const ARP: [u8; 2] = [8, 6];
 
 /// How soon a port's thread notices that the hub is gone.
 const NOTICE: Duration = Duration::from_millis(200);
@@ -41,6 +44,8 @@ struct Shared {
 struct State {
     /// One socket a port; a port that was plugged in again has a new one.
     ports: Vec<Option<Arc<UdpSocket>>>,
+    /// Ports that receive only ARP and the frames for one Ethernet address.
+    filters: BTreeMap<usize, [u8; 6]>,
     /// Pairs of ports, the lower first, between which nothing passes.
     cut: BTreeSet<(usize, usize)>,
 }
@@ -66,6 +71,11 @@ impl Hub {
             .spawn(move || forward(&shared, port, &ours))
             .map_err(doing("starting a thread for the virtual network"))?;
         Ok(theirs.into())
+    }
+
+    /// Sends a port only ARP and the frames for this Ethernet address.
+    pub fn filter(&self, port: usize, mac: [u8; 6]) {
+        self.shared.state.write().unwrap_or_else(PoisonError::into_inner).filters.insert(port, mac);
     }
 
     /// Lets nothing pass between two ports, in either direction.
@@ -108,7 +118,9 @@ fn forward(shared: &Shared, port: usize, socket: &Arc<UdpSocket>) {
         let Ok(size) = received else { continue };
         for (other, socket) in state.ports.iter().enumerate() {
             let passes = other != port && !state.cut.contains(&(port.min(other), port.max(other)));
-            if let (true, Some(socket)) = (passes, socket) {
+            let is_wanted =
+                state.filters.get(&other).is_none_or(|mac| frame[..6] == *mac || frame[12..14] == ARP);
+            if let (true, Some(socket)) = (passes && is_wanted, socket) {
                 // Refused means that machine is off; a real hub does not care either.
                 let _ = socket.send(&frame[..size]);
             }

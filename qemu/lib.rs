@@ -15,6 +15,7 @@ pub mod machine;
 pub mod page;
 pub mod port;
 pub mod registry;
+pub mod router;
 pub mod spawn;
 
 pub use accel::Accel;

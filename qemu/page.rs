@@ -1,4 +1,4 @@
-//! One address on this host for what a unit serves, whichever machine it runs on.
+//! One address on this host for what a plain unit serves, whichever machine it runs on.
 
 use std::{
     io::{self, Read, Write},
@@ -20,8 +20,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 /// # Errors
 /// When no port is free.
 pub fn open(ports: Vec<u16>) -> io::Result<u16> {
-    let listener =
-        TcpListener::bind(("127.0.0.1", USUAL_PORT)).or_else(|_| TcpListener::bind("127.0.0.1:0"))?;
+    let listener = listen()?;
     let port = listener.local_addr()?.port();
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
@@ -31,6 +30,14 @@ pub fn open(ports: Vec<u16>) -> io::Result<u16> {
         }
     });
     Ok(port)
+}
+
+/// Listens on port 8080 of loopback, or on any port if that one is in use.
+///
+/// # Errors
+/// If no port is free.
+pub fn listen() -> io::Result<TcpListener> {
+    TcpListener::bind(("127.0.0.1", USUAL_PORT)).or_else(|_| TcpListener::bind("127.0.0.1:0"))
 }
 
 /// The body of the page at a port of this host.

@@ -2,7 +2,10 @@
 
 use crate::{place, prompt, signals};
 use proa_qemu::{
-    Accel, Cluster, Fleet, Image, Outside, disk, fleet, machine::CONTAINERS_MEMORY_MIB, page, registry,
+    Accel, Cluster, Fleet, Image, Outside, disk, fleet,
+    machine::{CONTAINERS_MEMORY_MIB, UNIT_PORT},
+    page, registry,
+    router::{FLOATING_IP, Router},
 };
 use std::{
     error::Error,
@@ -82,7 +85,10 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     registry::serve(&listener, &place::demo_images())?;
     let mirror = (HOST, listener.local_addr()?.port()).into();
-    let words = format!("{NAME_SERVER} {}", registry::with_mirror(&wanted.append, mirror));
+    let words = format!(
+        "{NAME_SERVER} network.floating-ip={FLOATING_IP} {}",
+        registry::with_mirror(&wanted.append, mirror)
+    );
     let size = wanted.machines;
     disk::check_room(dir.path(), size.into())?;
     let image = wanted.image.clone().unpacked(dir.path())?;
@@ -118,18 +124,32 @@ fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stoppe
     fleet.show(&["list-machines"])?;
     let is_compose =
         wanted.unit.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
-    let deploy = if is_compose { deploy_application } else { start_unit };
-    if let Some(problem) = deploy(&fleet, cluster, &wanted.unit)? {
+    // A plain unit's port is open only on its own machine, which need not have the floating IP.
+    let _router;
+    let (port, problem) = if is_compose {
+        let port = page::listen()?.local_addr()?.port();
+        _router = Router::start(cluster.hub(), &[(port, UNIT_PORT)])?;
+        (port, deploy_application(&fleet, cluster, &wanted.unit, port)?)
+    } else {
+        let ports = cluster.machines.iter().map(|machine| machine.unit_port()).collect();
+        (page::open(ports)?, start_unit(&fleet, cluster, &wanted.unit)?)
+    };
+    if let Some(problem) = problem {
         if wanted.once {
             return Err(problem.into());
         }
         println!("\n{problem}; the cluster keeps running so that you can inspect it");
     }
-    if wanted.once { Ok(()) } else { stay(wanted, cluster, &fleet, dir) }
+    if wanted.once { Ok(()) } else { stay(wanted, cluster, &fleet, dir, port) }
 }
 
 /// Deploys a Compose file. Returns the problem if the application does not run.
-fn deploy_application(fleet: &Fleet, cluster: &mut Cluster, file: &Path) -> Result<Option<String>, Stopped> {
+fn deploy_application(
+    fleet: &Fleet,
+    cluster: &mut Cluster,
+    file: &Path,
+    port: u16,
+) -> Result<Option<String>, Stopped> {
     let mut up = fleet.spawn(&["up", &file.display().to_string()])?;
     let status = poll(cluster, DEPLOYED_WITHIN, || up.try_wait().transpose());
     up.kill().and_then(|()| up.wait())?;
@@ -141,23 +161,20 @@ fn deploy_application(fleet: &Fleet, cluster: &mut Cluster, file: &Path) -> Resu
     if !status.success() {
         return Ok(Some(format!("cannot deploy {}", file.display())));
     }
-    if file == place::demo() { show_demo_page(cluster) } else { Ok(None) }
+    if file == place::demo() { show_demo_page(cluster, port) } else { Ok(None) }
 }
 
-/// Prints the demo's page through each machine. Returns the problem if one shows no counter.
-fn show_demo_page(cluster: &mut Cluster) -> Result<Option<String>, Stopped> {
+/// Prints the demo's page through the floating IP. Returns the problem if it shows no counter.
+fn show_demo_page(cluster: &mut Cluster, port: u16) -> Result<Option<String>, Stopped> {
     let has_counter = |page: &String| {
         page.split_once("Visits: ").is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()))
     };
-    let ports: Vec<_> =
-        cluster.machines.iter().map(|machine| (machine.name(), machine.unit_port())).collect();
-    println!();
-    for (name, port) in ports {
-        match poll(cluster, RUNNING_WITHIN, || page::fetch(port).ok().filter(has_counter))? {
-            Some(page) => println!("{name}, port 8080: {}", page.trim().replace('\n', " ")),
-            None => return Ok(Some(format!("{name} does not serve the demo's page with its counter"))),
-        }
-    }
+    let Some(page) = poll(cluster, RUNNING_WITHIN, || page::fetch(port).ok().filter(has_counter))? else {
+        return Ok(Some(format!(
+            "the floating IP {FLOATING_IP} does not serve the demo's page with its counter"
+        )));
+    };
+    println!("\nfloating IP {FLOATING_IP}, port 8080: {}", page.trim().replace('\n', " "));
     Ok(None)
 }
 
@@ -241,12 +258,11 @@ fn look_again(cluster: &mut Cluster) -> Result<(), Stopped> {
 }
 
 /// Hands the cluster to the user.
-fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path) -> Result<(), Stopped> {
+fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path, port: u16) -> Result<(), Stopped> {
     let endpoint = &fleet.endpoint;
     let etcd: Vec<_> = cluster.machines.iter().map(|machine| machine.etcd_endpoint()).collect();
     let proa = place::as_typed(&wanted.proa);
-    let ports = cluster.machines.iter().map(|machine| machine.unit_port()).collect();
-    println!("\nPort 8080 of the cluster is available at http://127.0.0.1:{}/", page::open(ports)?);
+    println!("\nPort 8080 of the cluster is available at http://127.0.0.1:{port}/");
     println!("To see a failover, kill a machine:");
     // Without an answer the cluster stays up all the same, to be looked at.
     let listed = fleet.machines().unwrap_or_default();
