@@ -8,6 +8,7 @@
 #   make bench             benchmark against Debian's etcd; use an idle machine
 #   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
 #   make bench-services    time the start and rolling update of 30 replicas (REPLICAS=N, NOMAD=binary)
+#   make bench-network     benchmark the service network and HTTPS (PROXIES=directory with caddy and traefik)
 #   make profile           profile the store's CPU time under load
 #   make image             build build/proa.img, its kernel, initrd and SBOM
 #   make package           build build/proa.deb, build/proa.tar.zst and their checksums
@@ -36,13 +37,13 @@ release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 # Tests with three machines or with deadlines. The others boot one machine each and run in pairs.
-needs_both_cpus = cluster:: degraded:: listeners::
+needs_both_cpus = cluster:: ingress::qemu:: degraded:: listeners::
 
 # Each source has a seed of its own: a run says of it what the one before said,
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units stacks updates quick test suite prove bench bench-store bench-services load profile clean
+.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units stacks updates quick test suite prove bench bench-store bench-services bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -70,7 +71,7 @@ demo-images: tools
 
 slow: setup rocksdb kernel
 
-differential clients cluster units stacks updates prove bench bench-store bench-services profile: setup
+differential clients cluster units stacks updates prove bench bench-store bench-services bench-network profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
@@ -192,7 +193,10 @@ bench-store: build load
 
 # On one machine in namespaces, beside podman alone and optionally Nomad.
 bench-services: image
-	REPLICAS=$(or $(REPLICAS),30) NOMAD="$(abspath $(NOMAD))" $(machine_test) --ignored services_benchmark::
+	PROA_REPLICAS=$(or $(REPLICAS),30) PROA_NOMAD="$(abspath $(NOMAD))" $(machine_test) --ignored services_benchmark::
+
+bench-network: image
+	PROA_PROXIES="$(abspath $(PROXIES))" $(machine_test) --ignored service_network::scale:: ingress::benchmark::
 
 # For the last two cargo replaces the release by programs that can unwind, which no user runs.
 bench: image

@@ -36,4 +36,4 @@ cargo fmt --all --check
 cargo clippy --workspace --all-targets --locked -- -D warnings
 # The simulation takes a minute, and only the store's code can break it.
 [[ $areas == *store* ]] || skip=(--skip simulation::)
-cargo test --workspace --locked --no-fail-fast --lib "${targets[@]}" -- --quiet --test-threads=4 "${skip[@]}"
+cargo test --workspace --locked --no-fail-fast --lib "${targets[@]}" -- --quiet --test-threads=4 --skip exhaustive:: "${skip[@]}"

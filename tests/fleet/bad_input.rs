@@ -74,7 +74,11 @@ fn fleetctl_names_what_is_wrong_and_what_is_right() {
             &["list-units"],
             "bad endpoint \"ftp://x\": expected unix:///PATH, http://HOST:PORT or https://HOST:PORT",
         ),
-        (&nobody, &["list-units", "--fields=unit,x"], "valid fields are active,hash,load,machine,restarts,sub,unit"),
+        (
+            &nobody,
+            &["list-units", "--fields=unit,x"],
+            "valid fields are active,hash,load,machine,restarts,sub,unit",
+        ),
         (&nobody, &["start"], "specify at least one unit"),
         (&nobody, &["strat", "x"], "strat"),
         (&nobody, &["journal", "--output=x", "a"], "unknown journal output \"x\""),

@@ -14,6 +14,7 @@ mod demo;
 mod docker_compat;
 mod exec;
 mod image_cleanup;
+mod ingress;
 mod install;
 mod keys;
 mod listeners;

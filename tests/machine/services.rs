@@ -21,7 +21,7 @@ fn index_of(text: &str) -> usize {
 
 /// Runs a command that must exit with this status and print these texts.
 #[track_caller]
-fn expect(machine: &Machine, line: &str, status: i32, texts: &[&str]) -> String {
+pub fn expect(machine: &Machine, line: &str, status: i32, texts: &[&str]) -> String {
     let output = machine.run(&format!("exec 2>&1; {line}"));
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     println!("$ {line}\n{printed}");

@@ -1,7 +1,7 @@
 //! `make bench-services`: the time to start replicas and to roll them, on one machine that has the image.
 //!
 //! Every contender starts all containers at once and replaces them one at a time, without configured
-//! waits. `REPLICAS` and `ROUNDS` set the size. `NOMAD` adds that binary, with its Docker driver.
+//! waits. `PROA_REPLICAS` and `PROA_ROUNDS` set the size. `PROA_NOMAD` adds that binary, with its Docker driver.
 
 use std::time::Instant;
 use std::{env, fs};
@@ -94,7 +94,7 @@ job "bench" {{
     // The binary is linked against this empty part of glibc, which the image omits.
     machine.write("/opt/nomad/libpthread.so.0", fs::read("/lib/x86_64-linux-gnu/libpthread.so.0").unwrap());
     machine.write("/opt/bin/nomad", "#!/bin/sh\nLD_LIBRARY_PATH=/opt/nomad exec /opt/nomad/nomad \"$@\"");
-    machine.write("/opt/nomad/nomad", fs::read(binary).expect("NOMAD is the path of a binary"));
+    machine.write("/opt/nomad/nomad", fs::read(binary).expect("PROA_NOMAD is the path of a binary"));
     machine.write("/tmp/agent.hcl", NOMAD_AGENT);
     machine.write("/tmp/job.hcl", job);
     machine.ask("chmod +x /opt/*/nomad; systemd-run -u nomad /opt/bin/nomad agent -dev -log-level=warn -config=/tmp/agent.hcl");
@@ -124,7 +124,7 @@ fn start_and_roll() {
     let Some(cluster) = Cluster::start(1, "") else { return };
     let machine = &cluster.machines[0];
     let number = |name, default| env::var(name).map_or(default, |text| text.parse::<usize>().expect(name));
-    let (replicas, rounds) = (number("REPLICAS", 3), number("ROUNDS", 3));
+    let (replicas, rounds) = (number("PROA_REPLICAS", 3), number("PROA_ROUNDS", 3));
     machine.import_busybox(IMAGE);
     let contenders = [
         podman("podman", replicas, ""),
@@ -143,7 +143,7 @@ fn start_and_roll() {
     println!("\n{replicas} replicas, median of {rounds} rounds");
     contenders.iter().enumerate().for_each(|(index, contender)| print(contender.name, result(index)));
     // Last, so that its agent does not slow the others down.
-    if let Some(binary) = env::var("NOMAD").ok().filter(|path| !path.is_empty()) {
+    if let Some(binary) = env::var("PROA_NOMAD").ok().filter(|path| !path.is_empty()) {
         let nomad = nomad(machine, replicas, &binary);
         print(nomad.name, medians((0..rounds).map(|_| measure(machine, &nomad, replicas)).collect()));
     }

@@ -35,6 +35,7 @@ pub mod requests;
 pub mod sockets;
 pub mod stand_in;
 pub mod time_server;
+pub mod traffic;
 pub mod typed;
 pub mod updater;
 pub mod userland;

@@ -57,6 +57,11 @@ pub struct Bench {
 impl Bench {
     /// Switches `size` machines on, once `prepare` has made its releases.
     pub fn boot(size: u8, prepare: impl FnOnce(&Publisher, &Path)) -> Self {
+        Self::boot_with(size, "", prepare)
+    }
+
+    /// Like [`Self::boot`], with additional kernel parameters.
+    pub fn boot_with(size: u8, parameters: &str, prepare: impl FnOnce(&Publisher, &Path)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let image_dir = image_dir();
         let image = Image::open(&image_dir).unwrap_or_else(|error| panic!("{error}"));
@@ -65,7 +70,7 @@ impl Bench {
         let accel = Accel::find(&image, dir.path()).unwrap();
         let words = format!(
             "update.server={} update.group=stable update.reboot-strategy=etcd-lock update.poll-interval=5s \
-             update.lock-interval=2s update.good-after=5s update.boot-deadline=90s proa.watchdog=30",
+             update.lock-interval=2s update.good-after=5s update.boot-deadline=90s proa.watchdog=30 {parameters}",
             publisher.url()
         );
         let mut cluster = Cluster::new(&image, accel, size, &words, Outside::Host, dir.path()).unwrap();

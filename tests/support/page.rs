@@ -7,7 +7,7 @@ const OTHERS: [&str; 5] =
     ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md", "tests/clients/README.md"];
 
 /// What a block of code may be: commands, a unit or another file, what a terminal shows.
-const KINDS: [&str; 3] = ["sh", "ini", "text"];
+const KINDS: [&str; 4] = ["sh", "ini", "yaml", "text"];
 
 /// One page.
 pub struct Page {

@@ -83,4 +83,5 @@ exec unshare --cgroup sh -euc '
     cd /
     /usr/bin/umount --lazy /mnt
     /usr/bin/mount --make-rshared /
-    exec /usr/bin/env -i container=other PATH=/usr/sbin:/usr/bin /usr/lib/systemd/systemd --log-target=journal'
+    exec /usr/bin/env -i container=other PATH=/usr/sbin:/usr/bin SYSTEMD_PROC_CMDLINE="$(/usr/bin/cat /proc/cmdline)" \
+        /usr/lib/systemd/systemd --log-target=journal'

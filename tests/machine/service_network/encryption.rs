@@ -2,14 +2,10 @@
 
 use std::{io::Read, net::UdpSocket, thread, time::Duration};
 
-use proa_test_support::userland::has_wireguard;
+use proa_test_support::{traffic::without_failures, userland::has_wireguard};
 use socket2::{Domain, Socket, Type};
 
-use super::{
-    PUBLISHED, Stacks,
-    replica::{get, under_load},
-    responses, start, udp,
-};
+use super::{PUBLISHED, Stacks, replica::get, responses, start, udp};
 
 pub fn payload_is_visible_only_without_encryption(Stacks { web, .. }: &Stacks) {
     const PAYLOAD: &[u8] = b"a payload between machines";
@@ -38,7 +34,7 @@ fn tunnels_survive_a_key_rotation_and_never_fall_back_to_cleartext() {
     let (old, new) = (old.trim(), new.trim());
     // Machine 2 is left out, and has no replica by then.
     two.ask("systemctl stop shop-web@2");
-    under_load(PUBLISHED, || {
+    without_failures("key rotation", &[PUBLISHED], || {
         for keys in [&format!("{old},{new}"), &format!("{new},{old}"), new] {
             for machine in [one, three] {
                 machine.ask(&format!("echo {keys} | proa-key set"));

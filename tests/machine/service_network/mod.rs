@@ -14,9 +14,10 @@ use std::{
 
 use proa_test_support::{
     namespaces::GATEWAY,
+    traffic::without_failures,
     userland::{Cluster, Machine},
 };
-use replica::{Replica, TIMEOUT, body, get, request, under_load};
+use replica::{Replica, TIMEOUT, body, get, request};
 use serde_json::{Value, json};
 
 /// The published port of `web` on the machine that has none of its replicas.
@@ -183,7 +184,7 @@ fn a_stop_loses_no_request(Stacks { cluster, web, .. }: &mut Stacks) {
     };
     echo_through([&servers[0], &servers[1]]);
     let slow = [(); 2].map(|()| request(&format!("{PUBLISHED}/cgi-bin/client?4")).unwrap());
-    web[0] = under_load(PUBLISHED, || {
+    web[0] = without_failures("replacement", &[PUBLISHED], || {
         cluster.machines[0].ask("systemctl stop shop-web@1");
         echo_through([&servers[1], &servers[1]]);
         Replica::start(&cluster.machines[0], "shop-web@3", &web_network())
@@ -199,7 +200,7 @@ fn a_stop_loses_no_request(Stacks { cluster, web, .. }: &mut Stacks) {
 fn traffic_outlives_the_daemons(Stacks { cluster, db, .. }: &Stacks) {
     let everywhere = |line| cluster.machines.iter().for_each(|machine| drop(machine.ask(line)));
     let three = &cluster.machines[2];
-    under_load(PUBLISHED, || {
+    without_failures("stopped daemons", &[PUBLISHED], || {
         everywhere("systemctl stop etcd netd; systemctl restart netd-dns");
         three.ask(&db.exec("wget -qO- web"));
         three.ask("systemctl start netd");
@@ -224,7 +225,7 @@ fn a_dead_machine_leaves_rotation(Stacks { cluster, .. }: &mut Stacks) {
     assert_eq!(responses(|| get(PUBLISHED)), ["shop-web@3"]);
     eprintln!("the connection to the dead machine succeeded after {:?}", start.elapsed());
     cluster.machines[1].power_cut();
-    under_load(PUBLISHED, || {
+    without_failures("boot", &[PUBLISHED], || {
         cluster.machines[1].boot(&cluster.place.network);
         cluster.wait_until_ready();
         Replica::start(&cluster.machines[1], "shop-web@4", &web_network());

@@ -5,7 +5,6 @@ use std::{
     io::{self, Read, Write},
     net::{SocketAddr, TcpStream},
     os::fd::AsRawFd,
-    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
@@ -96,28 +95,4 @@ pub fn body(mut stream: TcpStream) -> io::Result<String> {
 
 pub fn get(url: &str) -> Result<String, io::ErrorKind> {
     request(url).and_then(body).map_err(|error| error.kind())
-}
-
-/// Runs `event` while a client sends up to 20 requests a second, none of which may fail.
-pub fn under_load<T>(url: &str, event: impl FnOnce() -> T) -> T {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut count = 0;
-            while count == 0 || !is_over.load(Ordering::Relaxed) {
-                get(url).unwrap_or_else(|error| panic!("request {count} to {url}: {error}"));
-                count += 1;
-                thread::sleep(Duration::from_millis(50));
-            }
-            eprintln!("{count} requests to {url} succeeded");
-        });
-        let _stop = Stop(&is_over);
-        event()
-    })
 }

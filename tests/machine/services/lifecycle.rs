@@ -1,12 +1,7 @@
 //! A web application with Debian's Valkey, through deployments, drains, reboots and the loss of a machine.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
-
 use proa_test_support::userland::{Cluster, Machine};
-use proa_test_support::{demo, etcd::wait_for};
+use proa_test_support::{demo, etcd::wait_for, traffic};
 
 use super::{expect, index_of, replicas};
 
@@ -25,7 +20,7 @@ fn an_application_keeps_its_data_through_deployments_drains_and_reboots() {
     expect(first, "fleetctl history demo-db", 0, &["valkey@sha256:"]);
     expect(first, "fleetctl stop demo-db@1", 1, &["it is a replica of the service demo-db"]);
 
-    without_failed_requests(&cluster.machines[1].address(), || update_the_web_service(&cluster));
+    traffic::without_failures("deployments", &["10.99.0.2:8080"], || update_the_web_service(&cluster));
     first.write("/demo/bad.yaml", "services: {db: {command: valkey-server --no-such-option}}");
     let texts = [
         "no-such-option",
@@ -109,28 +104,7 @@ fn lose_the_machine_with_the_data(cluster: &mut Cluster) {
 }
 
 fn page(address: &str) -> std::io::Result<String> {
-    let timeout = Duration::from_secs(30);
-    let mut stream = TcpStream::connect_timeout(&format!("{address}:8080").parse().unwrap(), timeout)?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
+    let text = traffic::get(&format!("{address}:8080"))?;
     let has_count = text.split_once("Visits: ").is_some_and(|(_, rest)| rest.starts_with(char::is_numeric));
     if has_count { Ok(text) } else { Err(std::io::Error::other(text)) }
-}
-
-/// Sends up to 20 requests a second from outside the cluster while `work` runs.
-fn without_failed_requests(address: &str, work: impl FnOnce()) {
-    std::thread::scope(|scope| {
-        let (stop, stopped) = channel::<()>();
-        let is_due =
-            move || stopped.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout);
-        let client =
-            scope.spawn(move || std::iter::from_fn(|| is_due().then(|| page(address))).collect::<Vec<_>>());
-        work();
-        drop(stop);
-        let (served, failed): (Vec<_>, Vec<_>) = client.join().unwrap().into_iter().partition(Result::is_ok);
-        println!("{} requests served, {} failed", served.len(), failed.len());
-        assert!(failed.is_empty() && !served.is_empty(), "{failed:?}");
-    });
 }

@@ -1,0 +1,82 @@
+//! A client that starts 20 requests a second, each on a new connection and without retries.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+const INTERVAL: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The outcome of one request.
+#[derive(Debug)]
+pub struct Sample {
+    pub started: Instant,
+    pub latency: Duration,
+    pub result: io::Result<String>,
+}
+
+/// Connects to `ADDRESS:PORT`, with timeouts.
+pub fn connect(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address.parse::<SocketAddr>().unwrap(), TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    Ok(stream)
+}
+
+/// Requests `/` and returns the body. Any status but 200 is an error.
+pub fn get_on(mut stream: TcpStream) -> io::Result<String> {
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
+        _ => Err(io::Error::other(format!("unexpected response {response:?}"))),
+    }
+}
+
+/// Like [`get_on`], on a new connection.
+pub fn get(address: &str) -> io::Result<String> {
+    get_on(connect(address)?)
+}
+
+/// Sends requests to the addresses in turn while `event` runs.
+pub fn record<T>(addresses: &[&str], event: impl FnOnce() -> T) -> (T, Vec<Sample>) {
+    thread::scope(|scope| {
+        let ((stop, stopped), (sender, samples)) = (channel::<()>(), channel());
+        scope.spawn(move || {
+            let start = Instant::now();
+            for (address, number) in addresses.iter().cycle().zip(1..) {
+                let (sender, started) = (sender.clone(), Instant::now());
+                scope.spawn(move || {
+                    let result =
+                        get(address).map_err(|error| io::Error::other(format!("{address}: {error}")));
+                    sender.send(Sample { started, latency: started.elapsed(), result })
+                });
+                if stopped.recv_timeout((INTERVAL * number).saturating_sub(start.elapsed()))
+                    != Err(RecvTimeoutError::Timeout)
+                {
+                    break;
+                }
+            }
+        });
+        let value = event();
+        drop(stop);
+        (value, samples.iter().collect())
+    })
+}
+
+/// Like [`record`], and asserts that no request fails.
+#[track_caller]
+pub fn without_failures<T>(what: &str, addresses: &[&str], event: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    let (value, samples) = record(addresses, event);
+    let failed: Vec<_> = samples
+        .iter()
+        .filter_map(|it| Some((it.started - start, it.result.as_ref().err()?.to_string())))
+        .collect();
+    let slowest = samples.iter().map(|sample| sample.latency).max().unwrap();
+    println!("{what}: {} of {} requests failed; the slowest took {slowest:.2?}", failed.len(), samples.len());
+    assert!(failed.is_empty(), "{what}: {:?}", &failed[..failed.len().min(20)]);
+    value
+}
