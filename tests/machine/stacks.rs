@@ -1,7 +1,8 @@
 //! Deploys a collection of Compose projects, one after another, on a machine with systemd and podman.
 //!
 //! No real image runs. An override file gives each service a stand-in image, with an entrypoint and a
-//! health check command that exist in it, and no `monitor` period. All other keys stay as written.
+//! health check command that exist in it, and no `monitor` period. All other keys stay as written. A project
+//! whose Traefik routes are refused is deployed without routes, as the error suggests, and counted separately.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -71,18 +72,28 @@ fn compose_projects_come_up_and_go_down() {
     push_stand_in(machine, &services);
     // Real machines have this device, but namespace machines must not reach the host's kernel log.
     machine.ask("touch /dev/kmsg && mount --bind /dev/null /dev/kmsg");
-    let mut failed = Vec::new();
+    let (mut failed, mut unrouted) = (Vec::new(), 0);
     for name in &names {
         let start = Instant::now();
-        match deploy(machine, &format!("/var/stacks/{name}")) {
+        match deploy(machine, name, Routes::AsWritten) {
             Ok(()) => println!("{name}: ok ({:.0?})", start.elapsed()),
+            Err(cause)
+                if cause.contains("set x-proa.routes") && deploy(machine, name, Routes::Removed).is_ok() =>
+            {
+                println!("{name}: ok only without its routes\n    {}", cause.replace('\n', "\n    "));
+                unrouted += 1;
+            }
             Err(cause) => {
                 println!("{name}: FAILED\n    {}", cause.replace('\n', "\n    "));
                 failed.push(name.as_str());
             }
         }
     }
-    println!("{} of {} projects came up", names.len() - failed.len(), names.len());
+    println!(
+        "{} of {} projects came up, and {unrouted} more without routes",
+        names.len() - failed.len() - unrouted,
+        names.len()
+    );
     assert!(!names.is_empty() && failed.len() * 10 <= names.len(), "failed: {}", failed.join(","));
 }
 
@@ -116,7 +127,7 @@ fn push_stand_in(machine: &Machine, services: &[Value]) {
     machine.write("/tmp/image/stand-in/serve", SERVE);
     machine.ask(&format!(
         "set -e; cd /tmp/image; cp /usr/bin/busybox stand-in; chmod -R 755 .
-         tar -c . | docker import - {ADDRESS}/stand-in; docker push {ADDRESS}/stand-in"
+         tar -c . | docker import --change 'EXPOSE 80' - {ADDRESS}/stand-in; docker push {ADDRESS}/stand-in"
     ));
 }
 
@@ -131,7 +142,10 @@ fn override_file(model: &Value) -> Value {
     let services = model["services"].as_object().unwrap().iter().map(|(name, service)| {
         let published = values(&service["ports"]).map(|port| port["target"].to_string());
         let exposed = values(&service["expose"]).map(|port| text(port).replace("/tcp", ""));
-        let ports = Vec::from_iter(published.chain(exposed).take(20).collect::<BTreeSet<_>>()).join(" ");
+        let labels = [&service["labels"], &service["deploy"]["labels"]].into_iter().flat_map(Value::as_object).flatten();
+        let routed = labels.filter(|(key, _)| key.starts_with("traefik.http."));
+        let routed: BTreeSet<_> = routed.map(|(key, port)| if key.ends_with(".port") { text(port) } else { "80" }.to_owned()).collect();
+        let ports = Vec::from_iter(routed.into_iter().chain(published).chain(exposed).take(20).collect::<BTreeSet<_>>()).join(" ");
         let mut keys = json!({
             "image": format!("{ADDRESS}/stand-in"),
             "entrypoint": if is_job(model, name) { succeed.clone() } else { json!(["/stand-in/serve", ports]) },
@@ -195,7 +209,14 @@ fn prepare_volumes(machine: &Machine, model: &Value, warnings: &str) {
     machine.run(&script.join("\n"));
 }
 
-fn deploy(machine: &Machine, directory: &str) -> Result<(), String> {
+#[derive(PartialEq)]
+enum Routes {
+    AsWritten,
+    Removed,
+}
+
+fn deploy(machine: &Machine, name: &str, routes: Routes) -> Result<(), String> {
+    let directory = &format!("/var/stacks/{name}");
     let fleetctl = |arguments: &str| {
         machine.run(&format!("cd {} && timeout {TIMEOUT_S} fleetctl {arguments}", quote(directory)))
     };
@@ -212,6 +233,12 @@ fn deploy(machine: &Machine, directory: &str) -> Result<(), String> {
     };
     let model = json(&fleetctl("config --json"))?;
     create_prerequisites(machine, &model);
+    if routes == Routes::Removed {
+        let names = model["services"].as_object().unwrap().keys();
+        let services: Value = names.map(|name| (name, json!({"x-proa": {"routes": []}}))).collect();
+        machine
+            .write(&format!("{directory}/compose.override.yaml"), json!({"services": services}).to_string());
+    }
     // Without the override file, so that it cannot hide a refusal.
     let warnings = check("verify")?;
     prepare_volumes(machine, &model, &warnings);
