@@ -175,7 +175,9 @@ fn routes_get_certificates_and_keep_their_connections_through_changes() {
         0,
         &["Uid:\t193", "CapEff:\t0000000000000000"],
     );
-    two.ask("! sudo -u core ls /run/netd/proxy && systemctl restart netd-proxy");
+    two.ask("! sudo -u core ls /run/netd/proxy && systemctl kill --signal=STOP netd-proxy");
+    site.set_own_certificate(4);
+    two.wait_for("journalctl -u netd | grep 'restarting the proxy'");
     assert!(site.curl(2, "https://echo.own.test").starts_with("GET / "));
     one.ask("fleetctl down shop && fleetctl down echo && fleetctl down files");
     two.wait_for("! systemctl is-active netd-proxy netd-proxy.socket && [ ! -e /run/netd/proxy ]");

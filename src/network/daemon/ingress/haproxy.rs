@@ -27,6 +27,8 @@ const LIST: &str = "/run/netd/proxy/certificates.list";
 const FALLBACK: &str = "/run/netd/proxy/fallback.crt";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Consecutive timeouts after which the proxy counts as hung. More would fill its socket's backlog.
+const MAX_TIMEOUTS: u32 = 4;
 /// Entries of the maximum length that fit into one command.
 const ENTRIES_PER_COMMAND: usize = 50;
 
@@ -38,11 +40,23 @@ pub struct Haproxy {
     routes: Map,
     certificates: Option<Certificates>,
     starting_since: Option<Instant>,
+    timeouts: u32,
 }
 
 impl Haproxy {
     /// Returns whether the proxy is up to date, which it is not while it starts.
     pub fn apply(&mut self, routes: &Map, certificates: Option<&Certificates>) -> io::Result<bool> {
+        let result = self.update(routes, certificates);
+        let has_timed_out = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        self.timeouts = if has_timed_out { self.timeouts + 1 } else { 0 };
+        if self.timeouts == MAX_TIMEOUTS {
+            tracing::warn!("restarting the proxy, which does not respond");
+            systemctl(&["kill", "--signal=KILL"])?;
+        }
+        result
+    }
+
+    fn update(&mut self, routes: &Map, certificates: Option<&Certificates>) -> io::Result<bool> {
         if routes.is_empty() {
             *self = Self::default();
             return stop().map(|()| true);
@@ -73,7 +87,7 @@ impl Haproxy {
         let is_late = self.starting_since.is_some_and(|since| since.elapsed() > START_TIMEOUT);
         if (self.starting_since.is_none() || is_late) && Path::new(LIST).exists() {
             self.starting_since = Some(Instant::now());
-            systemctl("start")?;
+            systemctl(&["start"])?;
         }
         if is_late {
             return Err(io::Error::other(
@@ -84,9 +98,10 @@ impl Haproxy {
     }
 }
 
-fn systemctl(verb: &str) -> io::Result<()> {
+fn systemctl(arguments: &[&str]) -> io::Result<()> {
     let output = Command::new("systemctl")
-        .args([verb, "--no-block", "netd-proxy.socket", "netd-proxy.service"])
+        .args(arguments)
+        .args(["--no-block", "netd-proxy.service"])
         .env_remove("NOTIFY_SOCKET")
         .output()?;
     if output.status.success() {
@@ -98,7 +113,7 @@ fn systemctl(verb: &str) -> io::Result<()> {
 
 fn stop() -> io::Result<()> {
     if Path::new(DIRECTORY).exists() {
-        systemctl("stop")?;
+        systemctl(&["stop", "netd-proxy.socket"])?;
         fs::remove_dir_all(DIRECTORY)?;
     }
     Ok(())
