@@ -37,7 +37,7 @@ release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 # Tests with three machines or with deadlines. The others boot one machine each and run in pairs.
-needs_both_cpus = cluster:: ingress::qemu:: degraded:: listeners::
+needs_both_cpus = ingress::qemu:: degraded:: listeners::
 
 # Each source has a seed of its own: a run says of it what the one before said,
 # and every change is tried with others. `make prove` takes fresh ones.
@@ -130,9 +130,9 @@ clients: build
 	@echo "== running clients of etcd"
 	PROA_BIN=$(abspath $(release)/proa) tests/clients/run.sh proa
 
-# A cluster on one thread, in virtual time: one seed after another for three minutes.
+# A cluster on one thread, in virtual time: one seed after another for 90 seconds.
 simulation: slow
-	$(if $(SIMULATION_S),,PROA_SEED=$(seed)) PROA_SIMULATION_S=$(or $(SIMULATION_S),180) $(cargo_test) --lib simulation::runs -- --nocapture
+	$(if $(SIMULATION_S),,PROA_SEED=$(seed)) PROA_SIMULATION_S=$(or $(SIMULATION_S),90) $(cargo_test) --lib simulation::runs::fresh_seeds -- --nocapture
 
 # Machines of the image, in QEMU and in namespaces, including one update and one rollback. Before
 # them, the cluster of a first `make run`, which has Debian's kernel.

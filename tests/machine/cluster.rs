@@ -282,6 +282,7 @@ fn wait_for_member(bench: &Bench, machine: usize, other: usize) {
 }
 
 #[test]
+#[ignore = "long: make prove"]
 fn a_cluster_boots_runs_a_unit_and_survives_a_machine() {
     if !has_image() {
         return;

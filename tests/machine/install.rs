@@ -36,6 +36,7 @@ fn sgdisk(option: &str, disk: &Path) -> String {
 }
 
 #[test]
+#[ignore = "long: make prove"]
 fn a_machine_installs_itself_from_a_stick() {
     if !has_image() {
         return;

@@ -142,6 +142,7 @@ fn blocks<'a>(pages: &'a BTreeMap<String, Page>, page: &str, words: &str) -> Vec
 }
 
 #[test]
+#[ignore = "long: make prove"]
 fn what_the_manual_says_is_typed_as_it_stands() {
     if !has_image() {
         return;
