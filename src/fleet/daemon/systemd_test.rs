@@ -88,8 +88,20 @@ impl Manager {
     ) -> zbus::Result<()>;
 }
 
+/// A zbus server looks up its client's groups, and the host's NSS modules can crash a static binary.
+fn disable_nss_modules() {
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> i32;
+    }
+    for database in [c"passwd", c"group"] {
+        // SAFETY: both arguments are C strings.
+        assert_eq!(unsafe { __nss_configure_lookup(database.as_ptr(), c"files".as_ptr()) }, 0);
+    }
+}
+
 /// Serves connections, one after the other; each ends when its client goes.
 async fn serve(listener: UnixListener, world: Arc<Mutex<World>>, connections: usize) {
+    disable_nss_modules();
     for _ in 0..connections {
         let (stream, _) = listener.accept().await.unwrap();
         let connection = Builder::unix_stream(stream)

@@ -149,8 +149,13 @@ fn only_flows_that_cannot_succeed_are_deleted() {
 #[test]
 fn replicas_get_distinct_stable_addresses_up_to_the_limit() {
     let mut state = State::new(machine("a"), LOCAL, Cluster::default());
-    let mut attach =
-        |number| state.attach(&format!("u@{number}"), "u".parse().unwrap(), service("s", json!({})));
+    let mut attach = |number| {
+        state.attach(
+            &format!("u@{number}"),
+            "u".parse().unwrap(),
+            service("s", json!({ "networks": { "n": {} } })),
+        )
+    };
     let addresses: Vec<_> = (0..189).map(|number| attach(number).unwrap()).collect();
     assert_eq!(BTreeSet::from_iter(&addresses).len(), 189);
     assert_eq!(attach(188), Ok(addresses[188]));
