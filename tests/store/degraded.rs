@@ -301,7 +301,7 @@ fn without_a_majority_that_has_space_only_growth_is_refused() {
             wait_for("growth to be refused", || {
                 put(member, "k", "v").err().filter(|error| error.contains(NO_SPACE))
             });
-            assert!(alarms(member).contains("NOSPACE"));
+            wait_for("the alarm", || alarms(member).contains("NOSPACE").then_some(()));
             for words in
                 [&["del", "health"][..], &["lease", "grant", "60"], &["put", "/_coreos.com/fleet/k", "v"]]
             {
@@ -330,9 +330,13 @@ fn a_flush_that_hits_a_full_disk_loses_nothing_and_needs_no_restart() {
     // The log preallocates more than the database keeps in memory.
     assert!((0..30).all(write));
     setup.disks[0].fill();
-    let acknowledged = (30..).find(|number| !write(*number)).unwrap();
+    let mut acknowledged = 30;
     let member = &mut setup.cluster.members[0];
-    wait_for("the database to wait", || member.stderr().contains("waiting for free space").then_some(()));
+    wait_for("the database to wait", || {
+        // On a busy host, a write can fail before the database has tried to flush.
+        acknowledged = (acknowledged..).find(|number| !write(*number)).unwrap();
+        member.stderr().contains("waiting for free space").then_some(())
+    });
     setup.disks[0].free();
     wait_for("writes to resume", || {
         assert_eq!(member.ended(), None);
