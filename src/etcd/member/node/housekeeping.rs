@@ -115,6 +115,8 @@ impl<S: Storage> Applier<S> {
         self.cleared += step.writes.len();
         if step.done {
             self.scrubbed = head.compact_revision;
+            // The published snapshot would make RocksDB compactions keep the removed versions.
+            self.publish();
         }
         true
     }

@@ -32,6 +32,10 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Shortest time between two merges, unless apps have written meanwhile.
 const MERGE_INTERVAL: Duration = Duration::from_secs(2);
+/// For this long after a large write, merges repeat at the shorter interval. The versions that it replaced
+/// become garbage only once history is compacted, which happens asynchronously.
+const SETTLING_PERIOD: Duration = ADMISSION_TIMEOUT;
+const SETTLING_MERGE_INTERVAL: Duration = Duration::from_millis(200);
 /// A write whose result is unknown counts for one to two such periods: longer than a proposal lives.
 const ABANDONED_PERIOD: Duration = Duration::from_secs(10);
 /// Bytes of one database entry beside its key and value, rounded up.
@@ -51,6 +55,7 @@ struct State {
     /// When [`Usage::abandoned_bytes`] was last rotated.
     rotated: Instant,
     merge: Merge,
+    last_large_write: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -127,8 +132,13 @@ impl Drop for Reservation<'_> {
 
 impl AppQuota {
     pub fn new(node: &Node, space: &Arc<Space>, quota_bytes: u64) -> Self {
-        let state =
-            State { usage: Usage::default(), measured: None, rotated: Instant::now(), merge: Merge::Due };
+        let state = State {
+            usage: Usage::default(),
+            measured: None,
+            rotated: Instant::now(),
+            merge: Merge::Due,
+            last_large_write: None,
+        };
         Self { node: node.clone(), space: Arc::clone(space), quota_bytes, state: Mutex::new(state) }
     }
 
@@ -168,8 +178,8 @@ impl AppQuota {
         if verdict == Verdict::Admit {
             usage.in_flight_bytes += bytes;
             // A large write makes enough garbage to be worth a merge.
-            if bytes > self.quota_bytes / 100 && matches!(state.merge, Merge::Ended(_)) {
-                state.merge = Merge::Due;
+            if bytes > self.quota_bytes / 100 {
+                state.last_large_write = Some(now);
             }
         }
         verdict
@@ -186,17 +196,21 @@ impl AppQuota {
         };
     }
 
-    /// Starts a merge if one is due; whether one is running.
+    /// Starts a merge if one is due; whether one is running or will follow soon.
     fn is_merging(self: &Arc<Self>, now: Instant) -> bool {
         let mut state = self.state();
+        let is_settling = state.last_large_write.is_some_and(|at| now < at + SETTLING_PERIOD);
+        // Deletions are tiny, but free space only once they are flushed.
+        let (interval, flush_bytes) =
+            if is_settling { (SETTLING_MERGE_INTERVAL, 0) } else { (MERGE_INTERVAL, self.quota_bytes / 100) };
         match state.merge {
             Merge::Running => return true,
-            Merge::Ended(at) if now.saturating_duration_since(at) < MERGE_INTERVAL => return false,
+            Merge::Ended(at) if now.saturating_duration_since(at) < interval => return is_settling,
             Merge::Due | Merge::Ended(_) => state.merge = Merge::Running,
         }
         let quota = Arc::clone(self);
         tokio::task::spawn_blocking(move || {
-            quota.node.view().view.merge_recent(quota.quota_bytes / 100);
+            quota.node.view().view.merge_recent(flush_bytes);
             quota.state().merge = Merge::Ended(Instant::now());
         });
         true
