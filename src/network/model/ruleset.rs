@@ -202,7 +202,9 @@ fn forward_filter(table: &mut Table, state: &State) {
         // The outer packet would inherit the mark and be routed into the tunnel again.
         "meta mark & {MARK_BIT:#x} != 0 meta mark set 0",
         "ct state established,related accept",
-        "oifname {VXLAN} ip daddr @previous-holder accept",
+        "ip daddr @previous-holder iifname \"{VETH}*\" ip saddr != @external drop",
+        // Relayed packets of existing connections only.
+        "oifname {VXLAN} ip daddr @previous-holder tcp flags & syn == 0 accept",
         "ct state invalid drop",
         // A service without backends.
         "ip daddr {services} goto refuse",
