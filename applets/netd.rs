@@ -71,6 +71,14 @@ fn main(args: Vec<String>) -> ExitCode {
             print!("{report}");
             ExitCode::SUCCESS
         }),
+        Some((command @ ("register" | "drain" | "unregister"), _)) => {
+            eprintln!("netd: {command} expects one unit; run 'netd {command} --help' for usage");
+            Ok(ExitCode::FAILURE)
+        }
+        Some((command @ ("dns" | "flannel" | "handover" | "status"), _)) => {
+            eprintln!("netd: {command} expects no arguments");
+            Ok(ExitCode::FAILURE)
+        }
         _ => {
             let hint =
                 usage().hint(&args, args.first().map_or("", String::as_str), "run 'netd --help' for usage");

@@ -11,7 +11,7 @@ use proa_fleet_model::{
     glob::{BadGlob, Glob},
     quadlet::check_ending,
     remarks::remarks,
-    service::unit_usage::timer_warning,
+    service::{from_unit, unit_usage::timer_warning},
     unit_file::UnitFile,
     unit_name::{BadUnitName, UnitName, with_default_type},
 };
@@ -124,7 +124,11 @@ pub fn verify(words: &[String]) -> Result<(), Vec<super::Error>> {
     let check = |word: &String| -> Result<(), super::Error> {
         let name = name(word)?;
         match on_disk(word, &name)? {
-            Some(_) => {
+            Some(OnDisk { file, .. }) => {
+                if file.options().iter().any(|option| from_unit::OPTIONS.contains(&option.name.as_str())) {
+                    from_unit::stack(&name, &file)
+                        .map_err(|text| Error::Content { path: word.into(), text })?;
+                }
                 println!("Unit {name} is valid");
                 Ok(())
             }

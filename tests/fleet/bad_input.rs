@@ -64,6 +64,15 @@ fn fleetd_names_what_is_wrong_and_what_is_right() {
 }
 
 #[test]
+fn verify_checks_the_options_of_a_service() {
+    let root = tempfile::tempdir().unwrap();
+    let file = root.path().join("web.service");
+    fs::write(&file, "[Service]\nExecStart=/bin/true\n[X-Fleet]\nRoute=example.com\n").unwrap();
+    let output = Command::new(proa()).args(["fleetctl", "verify"]).arg(&file).output().unwrap();
+    assert!(!output.status.success() && stderr(&output).contains("expected port=PORT"), "{output:?}");
+}
+
+#[test]
 fn fleetctl_names_what_is_wrong_and_what_is_right() {
     let root = tempfile::tempdir().unwrap();
     let nobody = format!("--endpoint=unix://{}", root.path().join("sock").display());
