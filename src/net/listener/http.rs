@@ -24,6 +24,8 @@ use crate::tls::{Guest, until_out};
 const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace period for the requests of a client whose certificate was revoked or has expired.
 const REVOKED_GRACE: Duration = Duration::from_secs(1);
+/// The same at the end of a key rotation, which must fail no write: as long as clients wait for one.
+const ROTATED_GRACE: Duration = Duration::from_secs(5);
 /// How long a stopping server waits for the first request of a new connection: a client cannot be
 /// sent elsewhere before it.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
@@ -58,7 +60,8 @@ pub async fn drive(
             () = &mut stopping => break,
             () = &mut revoked => {
                 connection.close_gracefully();
-                return timeout(REVOKED_GRACE, poll_fn(|context| connection.poll(context))).await.unwrap_or(Ok(()));
+                let grace = if guest.is_some_and(Guest::has_retired_key) { ROTATED_GRACE } else { REVOKED_GRACE };
+                return timeout(grace, poll_fn(|context| connection.poll(context))).await.unwrap_or(Ok(()));
             }
             () = &mut idle_check => {
                 if !activity.take_recent() && !connection.has_streams() {

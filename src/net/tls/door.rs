@@ -92,6 +92,11 @@ impl Guest {
         Some(IdentityRecord { name, role: self.role, issued_unix_s: made_unix_s, expires_unix_s })
     }
 
+    /// Whether its certificate is from a cluster key that is no longer trusted.
+    pub(crate) fn has_retired_key(&self) -> bool {
+        matches!(&self.why, Why::Shown { issuer, .. } if !self.door.0.get().issuers.contains(issuer))
+    }
+
     fn may_stay(&self) -> bool {
         let open = self.door.0.get();
         match &self.why {

@@ -94,7 +94,9 @@ impl Pass {
                 let mut chain = certificates(path)?;
                 let roots = Roots::of(chain.split_off(1));
                 refuse_old(path, &chain[0])?;
-                return Ok(Opened { roots, identity: identity(path, path)?, takes_open: false });
+                // A key rotation may replace the file between the reads of its key and its certificate.
+                let identity = identity(path, path).or_else(|_| identity(path, path))?;
+                return Ok(Opened { roots, identity, takes_open: false });
             }
         };
         let authorities = authorities(&keys);

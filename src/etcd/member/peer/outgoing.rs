@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use proa_etcd_api::url;
-use proa_net::tls::{Stream, in_words};
+use proa_net::tls::{ClientTls, STALE_FOR, Stream, in_words};
 use proa_net::{Socket, reach};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -31,6 +31,36 @@ const MEASURE_EVERY: Duration = Duration::from_secs(3);
 /// Unsent bytes the kernel may hold: more would queue in front of heartbeats.
 const UNSENT_BYTES: libc::c_int = 128 << 10;
 
+/// The reason why this member closed a connection.
+enum Closed {
+    ForNewUrls,
+    /// No frame is lost, and the queue stays open. If the peer were left to close the connection at the end of a
+    /// key rotation, the forwarded writes in flight would time out.
+    ForNewCredentials,
+}
+
+/// The TLS configuration that a connection was opened with.
+struct Credentials {
+    tls: ClientTls,
+    config: Arc<dyn Send + Sync>,
+    checked: Instant,
+}
+
+impl Credentials {
+    fn current(shared: &Weak<Shared>) -> Option<Self> {
+        let tls = shared.upgrade()?.config.tls.client.clone().filter(ClientTls::has_pass)?;
+        Some(Self { config: tls.config(), tls, checked: Instant::now() })
+    }
+
+    fn have_changed(&mut self, now: Instant) -> bool {
+        if now < self.checked + STALE_FOR / 4 {
+            return false;
+        }
+        self.checked = now;
+        !std::ptr::addr_eq(Arc::as_ptr(&self.tls.config()), Arc::as_ptr(&self.config))
+    }
+}
+
 /// Dials, sends, and dials again, until the task is aborted.
 pub(super) async fn run(
     shared: Weak<Shared>,
@@ -42,15 +72,18 @@ pub(super) async fn run(
     loop {
         let now = urls.borrow_and_update().clone();
         let next_dial = tokio::time::sleep(REDIAL);
+        let credentials = Credentials::current(&shared);
         let connected = match connect(&shared, to, &now).await {
             Ok(stream) => {
                 last_trouble.clear();
                 tracing::info!("connected to member {to:x}");
                 queue.set_connected(true);
                 METRICS.peers.connected(to);
-                let ended = send(stream, to, &queue, &mut urls).await;
+                let ended = send(stream, to, &queue, &mut urls, credentials).await;
                 METRICS.peers.disconnected(to);
-                queue.set_connected(false);
+                if matches!(ended, Ok(Closed::ForNewCredentials)) {
+                    continue;
+                }
                 ended
             }
             Err(error) => {
@@ -59,6 +92,7 @@ pub(super) async fn run(
                 Err(error)
             }
         };
+        queue.set_connected(false);
         let Some(shared) = shared.upgrade() else { return };
         let is_gone = connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
         (shared.inbox)(if is_gone { Incoming::Gone(to) } else { Incoming::Unreachable(to) });
@@ -150,7 +184,8 @@ async fn send(
     to: u64,
     queue: &Queue,
     urls: &mut watch::Receiver<Vec<String>>,
-) -> io::Result<()> {
+    mut credentials: Option<Credentials>,
+) -> io::Result<Closed> {
     let socket = stream.socket().as_raw_fd();
     // It is open for as long as the halves are, which outlive this.
     let measure = async {
@@ -184,17 +219,25 @@ async fn send(
             });
             written?;
             chunk.clear();
+            if credentials.as_mut().is_some_and(|credentials| credentials.have_changed(begun)) {
+                return io::Result::Ok(());
+            }
         }
     };
     // The peer says nothing here: whatever is read means the end.
     let mut byte = [0];
     tokio::select! {
-        ended = write => ended,
+        ended = write => {
+            ended?;
+            // The peer closes its end once it has read every frame.
+            let _ = timeout(DIAL_TIMEOUT, async { writer.shutdown().await.and(reader.read(&mut [0]).await) }).await;
+            Ok(Closed::ForNewCredentials)
+        }
         read = reader.read(&mut byte) => match read {
             Ok(_) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection")),
             Err(error) => Err(error),
         },
-        _ = urls.changed() => Ok(()),
+        _ = urls.changed() => Ok(Closed::ForNewUrls),
         never = measure => never,
     }
 }

@@ -58,7 +58,10 @@ impl Queue {
 
     /// Opens the queue for a new connection, or closes it and forgets all.
     pub fn set_connected(&self, is_connected: bool) {
-        *self.lock() = Waiting { is_connected, ..Waiting::default() };
+        let mut waiting = self.lock();
+        if waiting.is_connected != is_connected {
+            *waiting = Waiting { is_connected, ..Waiting::default() };
+        }
     }
 
     /// Waits for frames and moves as many as go at once into `out`.
