@@ -1,9 +1,11 @@
 //! By what a cluster is closed, for who is about to install one more machine of it.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use proa_base::ids::MachineId;
 use proa_key::Keys;
 
 use crate::air::{MAX_MESSAGE_BYTES, join};
@@ -44,4 +46,26 @@ pub fn overhear(interface: Ipv4Addr, name: &str, keys: Option<&Keys>) -> io::Res
             return Ok(closer(message, keys));
         }
     }
+}
+
+/// The cluster name and machine ID in the beacons on all interfaces, by source address. They are not verified.
+///
+/// # Errors
+/// The multicast group cannot be joined.
+pub fn survey() -> io::Result<BTreeMap<IpAddr, (String, MachineId)>> {
+    let socket = UdpSocket::from(join(GROUP, Ipv4Addr::LOCALHOST)?);
+    for local in proa_base::net::locals()? {
+        if let IpAddr::V4(address) = local.address {
+            // An interface may have several addresses, or no multicast.
+            let _ = socket.join_multicast_v4(GROUP.ip(), &address);
+        }
+    }
+    socket.set_read_timeout(Some(REFRESH))?;
+    let (end, mut buffer, mut heard) = (Instant::now() + LISTEN, [0; MAX_MESSAGE_BYTES], BTreeMap::new());
+    while Instant::now() < end {
+        if let Ok((length, from)) = socket.recv_from(&mut buffer) {
+            heard.extend(decode(&buffer[..length]).map(|beacon| (from.ip(), (beacon.token, beacon.machine))));
+        }
+    }
+    Ok(heard)
 }

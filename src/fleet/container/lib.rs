@@ -25,4 +25,4 @@ pub use error::Error;
 pub use exec::serve_exec;
 pub use image::pull;
 pub use run::run;
-pub use volumes::remove_volume;
+pub use volumes::{markers_below, remove_volume, write_marker};

@@ -159,7 +159,25 @@ fn read_marker(path: &Path) -> Result<Option<Marker>, Error> {
     Ok(files::read_optional(path)?.map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()))
 }
 
-fn write_marker(marker: &Marker) -> Result<(), Error> {
+/// The markers of a volume or data directory, and of the directories in it.
+///
+/// # Errors
+/// A marker cannot be read.
+pub fn markers_below(source: &str) -> Result<Vec<Marker>, Error> {
+    let mut markers = Vec::new();
+    for entry in fs::read_dir(MARKERS).into_iter().flatten().flatten() {
+        markers.extend(
+            read_marker(&entry.path())?.filter(|marker| Path::new(&marker.source).starts_with(source)),
+        );
+    }
+    Ok(markers)
+}
+
+/// Records that a volume or data directory is in use on this machine.
+///
+/// # Errors
+/// The marker cannot be written.
+pub fn write_marker(marker: &Marker) -> Result<(), Error> {
     let (path, json) = (marker_path(&marker.source), serde_json::json!(marker).to_string());
     proa_base::file::replace_secret(&path, json.as_bytes()).map_err(Error::file("write", &path))
 }

@@ -208,6 +208,11 @@ impl Agent {
         self.support.secrets.sync(&schedule.secrets, |name| on_disk.contains_key(name));
         observed.retain(|name, _| !schedule.unreadable.contains(name));
         let plan = agent::plan(&schedule.units, &observed);
+        proa_metrics::set(
+            "fleet_agent_units",
+            "Units scheduled on this machine.",
+            schedule.units.len() as f64,
+        );
         self.perform(plan, &schedule, &on_disk).await
     }
 

@@ -88,6 +88,12 @@ impl Api {
                 json(status, &error.body())
             }
         };
+        proa_metrics::add("fleet_api_requests_total", "API requests.", 1);
+        proa_metrics::add(
+            "fleet_api_errors_total",
+            "API responses with a 5xx status.",
+            response.status().is_server_error().into(),
+        );
         let server = concat!("fleetd/", env!("CARGO_PKG_VERSION"));
         response.headers_mut().insert(header::SERVER, HeaderValue::from_static(server));
         response

@@ -1,13 +1,8 @@
 //! Validation of certificates, and the network daemon's access to the secrets that hold them.
 
-use std::{
-    net::Ipv4Addr,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{net::Ipv4Addr, sync::Arc, time::UNIX_EPOCH};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use proa_etcd_client::Timeouts;
 use proa_fleet_model::{
     cluster::Cluster,
     registry::{PREFIX, Revision},
@@ -126,8 +121,7 @@ pub struct CertificateStore {
 impl CertificateStore {
     /// Connects on first use.
     pub fn new(config: &Config) -> Result<Self, Error> {
-        let timeouts = Timeouts { connect: Duration::from_secs(2), request: config.request_timeout };
-        let store = Store::new(&config.etcd_servers, config.etcd_tls.clone(), &config.key_prefix, timeouts)?;
+        let store = Store::of(config)?;
         Ok(Self { vault: Vault::new(store.clone(), Arc::new(config.clone())), store })
     }
 

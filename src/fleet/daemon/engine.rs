@@ -174,6 +174,8 @@ impl Reign<'_> {
             let now = Millis(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
             let plan = engine::plan(&picture.cluster, memory, &Policy::default(), view, now);
             *memory = plan.memory;
+            proa_metrics::add("fleet_engine_plans_total", "Scheduler runs on this machine.", 1);
+            proa_metrics::add("fleet_engine_decisions_total", "Scheduling decisions.", plan.decisions.len());
             if let Some(ended) = self.carry_out(&plan.decisions, &mut picture).await? {
                 return Ok(ended);
             }

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use http::Request;
 use proa_key::Role;
-use proa_net::tls::Guest;
+
+use crate::delegation::Principal;
 
 /// The header that names the viewer for whom a machine forwards a request, percent-encoded.
 pub const FOR_VIEWER: &str = "proa-for-viewer";
@@ -26,8 +27,8 @@ pub enum Pool {
 
 /// The percent-encoded name of the viewer that a request is for, if it is for one.
 pub fn viewer<B>(request: &Request<B>) -> Option<String> {
-    match request.extensions().get::<Guest>().filter(|guest| guest.role == Role::Viewer) {
-        Some(guest) => Some(proa_base::percent::component(guest.name.as_deref().unwrap_or_default())),
+    match Principal::of(request).filter(|user| user.role == Role::Viewer) {
+        Some(user) => Some(proa_base::percent::component(&user.name)),
         None => request.headers().get(FOR_VIEWER)?.to_str().ok().map(str::to_owned),
     }
 }

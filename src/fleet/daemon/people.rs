@@ -12,9 +12,9 @@ use proa_etcd_client::api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeR
 use proa_etcd_client::{Client, Error, identities, prefix_range};
 use proa_fleet_model::api::ApiError;
 use proa_key::{OPEN_PREFIX, Role};
-use proa_net::tls::{Guest, Pass, read_keys};
+use proa_net::tls::{Pass, read_keys};
 
-use crate::config::Config;
+use crate::{config::Config, delegation::Principal};
 
 /// Between two reads of the key file.
 const KEY_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,8 +28,8 @@ pub struct User {
 
 impl User {
     pub fn of<B>(request: &Request<B>) -> Self {
-        let name = request.extensions().get::<Guest>().and_then(|guest| guest.name.clone());
-        Self { role: request.extensions().get().copied(), name: name.unwrap_or_default() }
+        let (role, name) = Principal::of(request).map(|it| (it.role, it.name)).unzip();
+        Self { role, name: name.unwrap_or_default() }
     }
 
     fn entry<'a>(&'a self, operation: &'a str, object: &'a str) -> Entry<'a> {

@@ -213,7 +213,10 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
 }
 
 /// Takes percent-encoding off. Source: RFC 3986, 2.1.
-fn decode(text: &str) -> Result<String, ApiError> {
+///
+/// # Errors
+/// 400 if the result is not UTF-8.
+pub fn decode(text: &str) -> Result<String, ApiError> {
     let wrong = || bad(format!("{text:?} is not valid percent-encoded UTF-8"));
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();

@@ -2,7 +2,6 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use proa_etcd_client::Timeouts;
 use proa_fleet_model::registry::LeaseId;
 use proa_net::listener::Listener;
 use proa_net::tls::{Door, TlsError, server::ServerTls};
@@ -29,8 +28,6 @@ use crate::{
     watchdog::Watchdog,
 };
 
-/// For one connection to one member of the store.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What may be spent on handing the engine's office over, and on requests under way, when the
 /// process ends.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -67,8 +64,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let config = Arc::new(config);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let timeouts = Timeouts { connect: CONNECT_TIMEOUT, request: config.request_timeout };
-    let store = Store::new(&config.etcd_servers, config.etcd_tls.clone(), &config.key_prefix, timeouts)?;
+    let store = Store::of(&config)?;
     let dir = UnitsDir::open(&config.units_directory)?;
     let listeners = listen(&config).await?;
 
@@ -89,7 +85,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         tasks.spawn(network_starter::run(store.clone()));
     }
     if let Some(pass) = config.pass.clone() {
-        tasks.spawn(rotation::run(vault.clone(), pass.file().with_file_name("secret-keys")));
+        tasks.spawn(rotation::run(vault.clone(), pass.file().with_file_name(rotation::KEYRING_FILE)));
         tasks.spawn(people::run(store.client(), pass, Arc::clone(&config)));
     }
     let (lease, lease_seen) = watch::channel(None);

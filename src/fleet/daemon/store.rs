@@ -64,6 +64,16 @@ pub struct Changes {
 }
 
 impl Store {
+    /// The registry that fleetd's settings name.
+    ///
+    /// # Errors
+    /// A URL or TLS file is invalid.
+    pub fn of(config: &crate::config::Config) -> Result<Self, Error> {
+        let timeouts =
+            Timeouts { connect: std::time::Duration::from_secs(2), request: config.request_timeout };
+        Self::new(&config.etcd_servers, config.etcd_tls.clone(), &config.key_prefix, timeouts)
+    }
+
     /// The registry under `prefix` in the store with these members.
     ///
     /// # Errors

@@ -16,6 +16,8 @@ use crate::unit_name::UnitName;
 
 /// Items on one page when the server was not told otherwise (`token_limit`).
 pub const DEFAULT_PAGE_LIMIT: u16 = 100;
+/// The default port of the machine API, which also serves this one.
+pub const MACHINE_API_PORT: u16 = 2387;
 
 /// A unit. Fields that are empty are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

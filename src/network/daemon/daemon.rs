@@ -337,6 +337,17 @@ impl Daemon {
                 tracing::error!("no tunnel to machine {}: {reason}", state.cluster.subnets[subnet].id);
             }
         }
+        proa_metrics::set("netd_peers", "Other machines in the service network.", state.peers.len() as f64);
+        proa_metrics::set(
+            "netd_unreachable_peers",
+            "Machines that fail the liveness probe.",
+            state.unreachable.len() as f64,
+        );
+        proa_metrics::set(
+            "netd_replicas",
+            "Replicas attached on this machine.",
+            state.endpoints.len() as f64,
+        );
         file::replace(Path::new(STATE_FILE), &json(state)).context("save the state")?;
         let (machine, endpoints) = (state.machine.clone(), state.endpoints.clone());
         self.store.desired.send_replace(Desired { machine, subnet: Some(state.subnet), endpoints });

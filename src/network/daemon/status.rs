@@ -10,7 +10,11 @@ use proa_network_model::{
 
 use crate::{Error, STATE_FILE};
 
-pub(crate) fn read_state() -> io::Result<State> {
+/// The state that netd has last applied.
+///
+/// # Errors
+/// This machine has not joined the service network.
+pub fn read_state() -> io::Result<State> {
     Ok(serde_json::from_slice(&fs::read(STATE_FILE)?)?)
 }
 

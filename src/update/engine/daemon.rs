@@ -358,6 +358,18 @@ impl Updater {
     }
 
     pub(crate) fn show(&self, state: &State) {
+        let needs_reboot = u8::from(matches!(state, State::NeedReboot(_))).into();
+        proa_metrics::set(
+            "update_engine_needs_reboot",
+            "Whether an update is waiting for a reboot.",
+            needs_reboot,
+        );
+        let checked = self.kept.last_checked_unix_s as f64;
+        proa_metrics::set(
+            "update_engine_last_check_timestamp_seconds",
+            "Time of the last update check.",
+            checked,
+        );
         let target = state.target();
         let last_failure = self.kept.failures.last().map(failure_json).unwrap_or_default();
         self.status.send_if_modified(|status| {

@@ -235,7 +235,7 @@ impl Api {
         Ok(Value::Array(all))
     }
 
-    async fn groups(&self, app: &str, now_unix_s: u64) -> Result<Value, Refused> {
+    pub async fn groups(&self, app: &str, now_unix_s: u64) -> Result<Value, Refused> {
         let found = self.store.read(&[Place::KeysUnder(format!("groups/{app}/"))]).await?;
         let mut all = Vec::new();
         for record in found.iter().flat_map(|found| &found.records) {

@@ -42,7 +42,7 @@ pub struct Caller {
 }
 
 /// Identifies callers.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Callers {
     /// Present if omahad reaches the store with a user's identity.
     user: Option<Arc<UserIdentity>>,
@@ -97,6 +97,9 @@ impl Callers {
         peer: SocketAddr,
         now_unix_s: u64,
     ) -> Result<Caller, Refused> {
+        if let Some(caller) = request.extensions.get::<Arc<Caller>>() {
+            return Ok(Caller { name: caller.name.clone(), role: caller.role });
+        }
         let address = || peer.ip().to_canonical().to_string();
         if let Some(guest) = request.extensions.get::<Guest>() {
             return Ok(Caller { name: guest.name.clone().unwrap_or_else(address), role: Some(guest.role) });

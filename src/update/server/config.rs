@@ -108,6 +108,8 @@ pub struct Config {
     pub identity: Option<(PathBuf, PathBuf)>,
     /// The folder of the payloads.
     pub packages: PathBuf,
+    /// Whether packages that are not in that directory can be fetched from other machines.
+    pub is_replicated: bool,
     /// How machines reach this server, without a slash at the end.
     pub public_url: Option<String>,
     /// Members of the store.
@@ -153,6 +155,7 @@ impl Config {
             api_listen: settings.get("api-listen").to_owned(),
             identity: identity(&settings, "cert-file", "key-file")?,
             packages: settings.get("packages").into(),
+            is_replicated: false,
             public_url: Some(public_url).filter(|url| !url.is_empty()),
             endpoints: settings.list("endpoints"),
             tls: tls(&settings)?,

@@ -14,6 +14,7 @@ mod callers;
 mod changes;
 pub mod client;
 pub mod config;
+mod embedded;
 mod error;
 mod http;
 mod members;
@@ -26,6 +27,7 @@ mod serve;
 mod store;
 mod watchdog;
 
+pub use embedded::Embedded;
 pub use packages::{Digests, digests_of_file};
-pub use release::{NewPackage, NewRelease};
+pub use release::{NewPackage, NewRelease, Package};
 pub use serve::{Failed, run};

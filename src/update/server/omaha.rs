@@ -165,7 +165,8 @@ impl Omaha {
             release.and_then(|release| Some((release, self.choose(release, &app.version, app.delta_okay)?)));
         match chosen {
             Some((release, package)) => {
-                let is_here = self.packages.has(&package.name, package.size_bytes);
+                let is_here = (self.config.is_replicated && package.codebases.is_empty())
+                    || self.packages.has(&package.name, package.size_bytes);
                 let here = is_here.then(|| base.to_owned());
                 CheckAnswer::Update(Box::new(release.offer(package, here, poll_interval_s)))
             }
@@ -184,7 +185,9 @@ impl Omaha {
         delta_okay: bool,
     ) -> Option<&'a crate::release::Package> {
         release.choose(version, delta_okay, |package| {
-            !package.codebases.is_empty() || self.packages.has(&package.name, package.size_bytes)
+            self.config.is_replicated
+                || !package.codebases.is_empty()
+                || self.packages.has(&package.name, package.size_bytes)
         })
     }
 

@@ -136,15 +136,16 @@ async fn listen(address: &str) -> Result<TcpListener, Failed> {
     host::listen(address).await.map_err(failed)
 }
 
-fn now_unix_s() -> u64 {
+pub(crate) fn now_unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 /// Answers what machines ask.
-async fn machine(omaha: Omaha, request: Request<Incoming>, peer: SocketAddr) -> Response<Body> {
+pub(crate) async fn machine(omaha: Omaha, request: Request<Incoming>, peer: SocketAddr) -> Response<Body> {
     let path = request.uri().path().to_owned();
     match (request.method(), path.as_str()) {
         (&Method::POST, "/v1/update" | "/v1/update/") => {
+            proa_metrics::add("omaha_requests_total", "Update checks and reports from machines.", 1);
             let headers = request.headers().clone();
             let document = match wire::read_body(request.into_body(), DOCUMENT_BYTES_MAX).await {
                 Ok(document) => document,
@@ -161,6 +162,9 @@ async fn machine(omaha: Omaha, request: Request<Incoming>, peer: SocketAddr) -> 
         (&Method::GET | &Method::HEAD, path) if path.starts_with("/packages/") => {
             let name = &path["/packages/".len()..];
             omaha.packages.serve(request.method(), name, request.headers()).await
+        }
+        (&Method::GET, "/metrics") if !omaha.config.is_replicated => {
+            answer(StatusCode::OK, proa_metrics::CONTENT_TYPE, proa_metrics::render())
         }
         (&Method::GET, "/health") => answer(StatusCode::OK, "text/plain", "ok\n"),
         (_, "/v1/update" | "/v1/update/") => {

@@ -4,7 +4,11 @@ use http::{Response, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
-use proa_fleet_model::{api::ApiError, cluster::Cluster, unit_name::UnitName};
+use proa_fleet_model::{
+    api::{ApiError, MACHINE_API_PORT},
+    cluster::Cluster,
+    unit_name::UnitName,
+};
 use proa_net::tls::TlsFiles;
 
 use super::{Api, EXIT_STATUS, FORWARD_TIMEOUT, FORWARDED};
@@ -51,7 +55,9 @@ impl Api {
             return Err(ApiError::new(404, format!("unit {name} is not on machine {here}{why}")));
         }
         let record = cluster.machines().get(&machine).cloned().flatten();
-        let address = record.and_then(|record| record.api).ok_or_else(|| {
+        let machine_api = cluster.machine_ip(machine).filter(|_| self.config.pass.is_some());
+        let machine_api = machine_api.map(|ip| std::net::SocketAddr::new(ip, MACHINE_API_PORT).to_string());
+        let address = record.and_then(|record| record.api).or(machine_api).ok_or_else(|| {
             let text = format!(
                 "unit {name} is on machine {machine}, whose API is not reachable over the \
                  network; set fleet.listen= on that machine"

@@ -16,6 +16,8 @@ use super::{
     keyring::{Envelope, Keyring},
 };
 
+/// The file next to the cluster key with the wrapping keys in use: a JSON object of byte arrays, by name.
+pub const KEYRING_FILE: &str = "secret-keys";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Follows the key file until the task is dropped. `saved` is the file of the wrapping keys in use.

@@ -94,6 +94,12 @@ async fn watch(config: &Config) -> Result<(), Error> {
             }
             Strategy::EtcdLock | Strategy::Off => rounds.once().await,
         };
+        proa_metrics::add("locksmith_checks_total", "Checks of the reboot lock.", 1);
+        proa_metrics::add(
+            "locksmith_errors_total",
+            "Failed checks of the reboot lock.",
+            done.is_err().into(),
+        );
         let (pause, line) = match &done {
             Ok(Outcome::Rested(Why::NothingPending)) if config.permit.strategy == Strategy::Off => {
                 (config.interval, for_people.clone())

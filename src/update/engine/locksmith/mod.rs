@@ -19,6 +19,7 @@ mod round;
 mod store;
 
 pub use daemon::run;
+pub use machine::is_good;
 pub use round::Asked;
 pub use store::Store;
 
