@@ -34,6 +34,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/fleet/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon"]),
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-admin-model"]),
     ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
+    ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
     ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-boot", "proa-compose", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net", "proa-network-daemon", "proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-metrics"]),

@@ -1,0 +1,101 @@
+//! Findings about the store and its backups.
+
+use std::collections::BTreeSet;
+
+use super::{Findings, Observation, list};
+use crate::{age, backup::RETRY_S, recovery::Source, status::reachable};
+
+pub(super) fn check(observation: &Observation, findings: &mut Findings) {
+    let machines = reachable(&observation.machines);
+    if let Some(progress) = machines.clone().find_map(|(_, status)| status.recovery.as_ref()) {
+        let command = match progress.operation.source {
+            Source::Snapshot(_) => "proactl restore",
+            Source::Survivor => "proactl store recover",
+            Source::Running => "proactl store rejoin",
+        };
+        findings.error(
+            "unfinished-recovery",
+            format!("{command} has not finished"),
+            "run it again with the same arguments",
+        );
+    }
+    members(observation, findings);
+    backups(observation, findings);
+}
+
+fn members(observation: &Observation, findings: &mut Findings) {
+    let machines = reachable(&observation.machines);
+    let running =
+        machines.clone().filter_map(|(machine, status)| Some((machine, status.store.member.as_ref()?)));
+    let stores = machines.map(|(_, status)| &status.store);
+    let Some(store) =
+        stores.max_by_key(|it| (it.has_quorum, it.member.as_ref().map(|member| member.raft_index)))
+    else {
+        return;
+    };
+    let responding: BTreeSet<&String> = running.clone().map(|(_, member)| &member.id).collect();
+    let dead = store.members.iter().filter(|(id, _)| !responding.contains(id)).map(|(id, urls)| {
+        let machine = observation.machines.iter().find(|it| it.machine.member.as_ref() == Some(id));
+        format!("{id} ({})", machine.map_or_else(|| urls.join(" "), |it| it.machine.name.clone()))
+    });
+    match (store.has_quorum, list(dead)) {
+        (false, dead) => findings.error(
+            "no-quorum",
+            format!(
+                "the store has no quorum: {}",
+                dead.map_or("its members have not started or cannot reach each other".into(), |it| format!("no response from {it}"))
+            ),
+            "start the missing members and check port 2380; if they are lost for good, run proactl store recover",
+        ),
+        (true, Some(dead)) => findings.error(
+            "dead-member",
+            format!("store member {dead} does not respond"),
+            "start its machine or read proactl logs -u etcd; if it is lost for good, run proactl retire -m MACHINE",
+        ),
+        (true, None) => {}
+    }
+    for (machine, member) in running {
+        if store.has_quorum && !store.members.is_empty() && !store.members.contains_key(&member.id) {
+            let cause = format!("{} runs a member that does not belong to the current store", machine.name);
+            findings.error("split-store", cause, format!("run proactl store rejoin -m {}", machine.name));
+        }
+        if let Some(errors) = list(&member.errors).filter(|_| store.has_quorum) {
+            let remedy = "check its disk with proactl disk usage, and the quota with etcdctl alarm list";
+            findings.error(
+                "store-alarm",
+                format!("the member on {} reports: {errors}", machine.name),
+                remedy,
+            );
+        }
+    }
+}
+
+fn backups(observation: &Observation, findings: &mut Findings) {
+    let scheduled = reachable(&observation.machines).filter(|(_, status)| status.backup_interval_s > 0);
+    let remedy = "run proactl backup create, which prints the reason if it fails";
+    for (machine, status) in scheduled.clone() {
+        if let Some(error) = &status.backup_error {
+            findings.warning(
+                "failed-backup",
+                format!("the last backup on {} failed: {error}", machine.name),
+                remedy,
+            );
+        }
+    }
+    // A machine that has just booted has not had a chance yet.
+    let due =
+        scheduled.clone().filter(|(_, status)| status.uptime_s > 3 * status.backup_interval_s.min(RETRY_S));
+    let Some(interval_s) = due.map(|(_, status)| status.backup_interval_s).min() else { return };
+    let ages = scheduled.filter_map(|(_, it)| {
+        Some((it.time_unix_ms / 1000).saturating_sub(it.backups.last()?.created_unix_s))
+    });
+    match ages.min() {
+        None => findings.warning("stale-backup", "no machine has a backup of the store".into(), remedy),
+        Some(age_s) if age_s > 2 * interval_s + 5 => {
+            let cause =
+                format!("the newest backup is {} old, but one is due every {}", age(age_s), age(interval_s));
+            findings.warning("stale-backup", cause, remedy);
+        }
+        Some(_) => {}
+    }
+}

@@ -1,0 +1,56 @@
+//! Thresholds and false alarms. `tests/machine/operations` injects the faults into real machines.
+
+use super::*;
+use crate::status::{Member, Status};
+use crate::view::Lock;
+
+const DAY: u64 = 86_400;
+const NOW: u64 = 1000 * DAY;
+
+#[track_caller]
+fn check(want: &str, change: impl FnOnce(&mut Observation, &mut View)) {
+    let ids = ["a", "b", "c"];
+    let machines = ids.map(|id| {
+        let mut status = Status { backup_interval_s: 3600, ..Status::default() };
+        status.store.has_quorum = true;
+        status.store.member = Some(Member { id: id.into(), ..Member::default() });
+        status.store.members = ids.map(|id| (id.into(), Vec::new())).into();
+        let mut report = Report { status: Some(status), ..Report::default() };
+        report.machine.id = id.into();
+        report
+    });
+    let mut observation =
+        Observation { machines: machines.into(), now_unix_s: NOW, ..Observation::default() };
+    let mut view = View::default();
+    change(&mut observation, &mut view);
+    observation.view = Some(view);
+    assert_eq!(diagnose(&observation).iter().map(|it| it.kind).collect::<Vec<_>>().join(" "), want);
+}
+
+#[test]
+fn latency_and_the_operators_clock_are_not_skew() {
+    check("", |it, _| it.machines[0].clock_offset_ms = (-4000, 10));
+    check("", |it, _| it.machines.iter_mut().for_each(|it| it.clock_offset_ms = (9000, 9010)));
+    check("clock-skew", |it, _| it.machines[0].clock_offset_ms = (-4000, -3000));
+}
+
+#[test]
+fn a_dead_machine_is_not_also_a_broken_link() {
+    let checks = Checks { broken_links: [("b".into(), String::new())].into(), ..Checks::default() };
+    check("broken-overlay", |it, _| it.checks = [("a".into(), checks.clone())].into());
+    check("dead-member unreachable-machine", |it, _| {
+        (it.checks, it.machines[1].status) = ([("a".into(), checks)].into(), None)
+    });
+}
+
+#[test]
+fn routine_work_is_not_reported_until_it_is_overdue() {
+    let lock = |held_s| Lock { since_unix_s: Some(NOW - held_s), ..Lock::default() };
+    check("", |_, view| view.locks.push(lock(600)));
+    check("stuck-reboot-lock", |_, view| view.locks.push(lock(3600)));
+    check("", |_, view| view.certificates = [("acme.a".into(), (NOW - DAY, NOW + 5 * DAY))].into());
+    check("expiring-certificate", |_, view| {
+        view.certificates = [("acme.a".into(), (NOW - 85 * DAY, NOW + 5 * DAY))].into()
+    });
+    check("stale-backup", |it, _| it.machines[0].status.iter_mut().for_each(|status| status.uptime_s = 3600));
+}

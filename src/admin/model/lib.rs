@@ -1,0 +1,38 @@
+//! The machine API's messages, and the decisions of `proad` and `proactl`.
+
+pub mod backup;
+pub mod config;
+pub mod context;
+pub mod doctor;
+pub mod inventory;
+pub mod keys;
+pub mod logs;
+pub mod recovery;
+pub mod redact;
+pub mod route;
+pub mod status;
+pub mod task;
+pub mod view;
+pub mod volumes;
+
+pub use proa_fleet_model::api::MACHINE_API_PORT as PORT;
+
+/// The API's local socket, for root only.
+pub const SOCKET: &str = "/run/proa/api.sock";
+/// The address at which a machine's updater reaches the cluster's own update server.
+pub const UPDATE_ADDRESS: &str = "127.0.0.1:2388";
+
+/// The value of `update.server` that selects the cluster's own update server.
+pub fn update_server() -> String {
+    format!("http://{UPDATE_ADDRESS}/v1/update/")
+}
+
+/// A duration in its largest unit, such as `3 days`.
+pub fn age(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}

@@ -1,0 +1,165 @@
+//! Rebuilding the store from a snapshot or from one surviving member.
+//!
+//! One machine, the seed, starts a store of its own, and the others join it without data. Each machine
+//! records the last stage that it completed and skips such stages, so the whole procedure can be repeated.
+
+use serde::{Deserialize, Serialize};
+
+use crate::status::{Bootstrap, Report, Status, reachable};
+
+/// The data that the store continues with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Source {
+    /// The snapshot with this SHA-256.
+    Snapshot(String),
+    /// The seed's own data.
+    Survivor,
+    /// The running store, which the seed is a member of.
+    Running,
+}
+
+/// One recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    /// Its start. The old data is kept in a directory named after it.
+    pub started_unix_s: u64,
+    /// The seed's machine ID.
+    pub seed: String,
+    /// The data.
+    pub source: Source,
+}
+
+impl Operation {
+    /// The subdirectory of the data directory that keeps the old data.
+    pub fn archive(&self) -> String {
+        format!("before-{}", self.started_unix_s)
+    }
+}
+
+/// A stage on one machine, in the order of execution.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// Check the settings, and unpack the snapshot on the seed. The store is not affected.
+    Prepare,
+    /// Stop the member and keep its data. It stays stopped after a reboot.
+    Stop,
+    /// Start the member, and wait until it serves requests.
+    Start,
+    /// Delete the record of progress.
+    Finish,
+}
+
+/// A machine's progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The recovery.
+    pub operation: Operation,
+    /// The last completed stage.
+    pub stage: Stage,
+}
+
+/// A request to complete a stage.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Request {
+    /// The recovery and the stage.
+    pub goal: Progress,
+    /// The seed's address, at which a static member adds itself.
+    pub seed_address: String,
+    /// The highest revision of the old store. The new one continues above it, so no read goes back in time.
+    pub revision: i64,
+    /// The cluster key of the snapshot's secrets, if it is not the current one.
+    pub key: Option<String>,
+}
+
+/// The unfinished recovery from this source.
+pub fn unfinished(reports: &[Report], source: &Source) -> Option<Operation> {
+    let operations = reachable(reports).filter_map(|(_, status)| Some(&status.recovery.as_ref()?.operation));
+    operations.max_by_key(|it| it.started_unix_s).filter(|it| it.source == *source).cloned()
+}
+
+/// The recovery to resume or to start.
+///
+/// # Errors
+/// It is unnecessary, or there is no suitable seed.
+pub fn plan(reports: &[Report], source: Source, now_unix_s: u64) -> Result<Operation, String> {
+    if let Some((machine, _)) = reachable(reports).find(|(_, it)| it.store.bootstrap == Bootstrap::External) {
+        return Err(format!(
+            "{} uses a discovery service or DNS, which cannot add members; set etcd.initial-cluster or \
+             etcd.discovery=lan://NAME instead",
+            machine.name
+        ));
+    }
+    let has_quorum = reachable(reports).any(|(_, status)| status.store.has_quorum);
+    match unfinished(reports, &source) {
+        Some(it) if reachable(reports).any(|(machine, _)| machine.id == it.seed) => return Ok(it),
+        Some(it) if source == Source::Survivor => {
+            return Err(format!(
+                "machine {:.8} has the surviving data but is unreachable; start it, or use proactl restore",
+                it.seed
+            ));
+        }
+        _ if source == Source::Survivor && has_quorum => {
+            return Err(
+                "the store has a quorum; to remove a dead member, run proactl retire -m MACHINE".into()
+            );
+        }
+        _ => {}
+    }
+    let index = |status: &Status| status.store.member.as_ref().map(|member| member.raft_index);
+    let silent = reachable(reports).find(|(_, status)| status.store.has_data && index(status).is_none());
+    if let Some((machine, _)) = silent.filter(|_| source == Source::Survivor) {
+        return Err(format!(
+            "{0} may have the newest data, but its member does not respond; repair it (proactl logs -m {0} -u etcd), \
+             or power it off to recover without it",
+            machine.name
+        ));
+    }
+    let candidates = reachable(reports).filter(|(_, status)| match source {
+        Source::Snapshot(_) => true,
+        Source::Survivor => index(status).is_some(),
+        Source::Running => index(status).is_some() && status.store.has_quorum,
+    });
+    let seed =
+        candidates.max_by_key(|(_, status)| (index(status), status.store.bootstrap != Bootstrap::Automatic));
+    let (seed, _) =
+        seed.ok_or("no reachable machine has a usable member; restore a backup with proactl restore")?;
+    Ok(Operation { started_unix_s: now_unix_s, seed: seed.id.clone(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::Member;
+
+    fn seed(change: impl Fn(&mut Status)) -> Option<String> {
+        let reports = [("a", 7), ("b", 9)].map(|(id, raft_index)| {
+            let (mut report, mut status) = (Report::default(), Status::default());
+            status.store.has_data = true;
+            status.store.member = Some(Member { raft_index, ..Member::default() });
+            if id == "a" {
+                change(&mut status);
+            }
+            (report.machine.id, report.status) = (id.into(), Some(status));
+            report
+        });
+        plan(&reports, Source::Survivor, 2).ok().map(|it| it.seed)
+    }
+
+    #[test]
+    fn recovery_uses_the_newest_data_and_never_changes_its_seed() {
+        let progress = |seed: &str| {
+            let operation = Operation { started_unix_s: 1, seed: seed.into(), source: Source::Survivor };
+            Some(Progress { operation, stage: Stage::Stop })
+        };
+        assert_eq!(seed(|_| {}).as_deref(), Some("b"));
+        assert_eq!(seed(|it| it.store.has_quorum = true), None);
+        assert_eq!(seed(|it| it.store.member = None), None);
+        assert_eq!(
+            seed(|it| (it.recovery, it.store.has_quorum) = (progress("a"), true)).as_deref(),
+            Some("a")
+        );
+        assert_eq!(seed(|it| it.recovery = progress("lost")), None);
+    }
+}

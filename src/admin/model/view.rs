@@ -1,0 +1,100 @@
+//! The cluster's state in the store, without unit files and secrets.
+
+use std::collections::BTreeMap;
+
+use proa_fleet_model::api::{self, UnitState};
+use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::service::status::{self, ServiceStatus};
+use serde::{Deserialize, Serialize};
+
+use crate::volumes::Volume;
+
+/// The cluster at one revision.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct View {
+    /// The store's revision.
+    pub revision: i64,
+    /// The machines that are alive, according to fleet.
+    pub machines: Vec<api::Machine>,
+    /// All services.
+    pub services: Vec<ServiceStatus>,
+    /// The state of each unit on its machine.
+    pub units: Vec<UnitState>,
+    /// The reason for each unit that no machine can run.
+    pub unschedulable: BTreeMap<String, String>,
+    /// All volumes and pins.
+    pub volumes: Vec<Volume>,
+    /// The start and end of each HTTPS certificate's validity, in Unix time, by the name of its secret.
+    pub certificates: BTreeMap<String, (u64, u64)>,
+    /// The number of values that are encrypted with the cluster key.
+    pub encrypted_values: usize,
+    /// The holders of reboot locks.
+    pub locks: Vec<Lock>,
+    /// The reason for each OS version that machines refuse to boot.
+    pub blocked_versions: BTreeMap<String, String>,
+    /// The OS rollout of each update group.
+    pub rollouts: Vec<Rollout>,
+}
+
+/// A held reboot lock.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lock {
+    /// The lock's group.
+    pub group: String,
+    /// The holder's ID.
+    pub holder: String,
+    /// The start of the holder's reboot; `None` for a manual lock.
+    pub since_unix_s: Option<u64>,
+}
+
+/// The OS rollout of a group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rollout {
+    /// The group.
+    pub group: String,
+    /// The channel that it follows.
+    pub channel: String,
+    /// The channel's version.
+    pub version: String,
+    /// Whether an operator has paused it.
+    pub is_paused: bool,
+    /// The reason why it has halted.
+    pub halt: Option<String>,
+}
+
+impl View {
+    /// The parts that come from fleet's registry.
+    pub fn of(cluster: &Cluster, revision: i64) -> Self {
+        let catalog = cluster.catalog();
+        let waiting = api::units(cluster).into_iter().filter(|unit| {
+            let is_replica = unit.name.parse().is_ok_and(|name| catalog.replica(&name).is_some());
+            unit.desired_state != "inactive"
+                && unit.machine_id.is_empty()
+                && !unit.reason.is_empty()
+                && !is_replica
+        });
+        let volumes = status::volumes(cluster).into_iter().map(|it| {
+            let record = &catalog.volumes[&it.name];
+            let (source, per_machine) = (record.source.clone(), record.per_machine);
+            Volume { id: it.name, source, machine: it.machine, users: it.users, per_machine }
+        });
+        let certificates = catalog.secrets.iter().filter_map(|(name, secret)| {
+            let certificate = secret.certificate.as_ref()?;
+            Some((name.to_string(), (certificate.not_before_unix_s, certificate.not_after_unix_s)))
+        });
+        Self {
+            revision,
+            machines: api::machines(cluster),
+            services: status::services(cluster),
+            units: api::unit_states(cluster),
+            unschedulable: waiting.map(|unit| (unit.name, unit.reason)).collect(),
+            volumes: volumes.filter(|it| !catalog.volumes[&it.id].deleting).collect(),
+            certificates: certificates.collect(),
+            encrypted_values: catalog.envelopes.len(),
+            ..Self::default()
+        }
+    }
+}
