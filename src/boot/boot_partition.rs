@@ -2,11 +2,12 @@
 //! machine's own words for the kernel command line, for firmware gives it none.
 
 use crate::{
+    cluster_key,
     command_line::put_over_command_line,
     console,
     disks::device,
     error::StartError,
-    mounts::{in_new_root, told},
+    mounts::{self, in_new_root, told},
     network, sys,
 };
 use proa_base::{cmdline, text::decode_any};
@@ -22,6 +23,9 @@ pub const FLAGS: libc::c_ulong = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOE
 /// The file with the words.
 pub const WORDS_FILE: &str = "cmdline.txt";
 
+/// The boot loader's parameters, without the cluster key.
+pub const LOADER_FILE: &str = "/run/proa/loader-cmdline";
+
 /// Keys of words that were wanted before the file is read: by the kernel, and to find
 /// the disk that it is on.
 const TOO_LATE: [&str; 3] = ["console", "memmap", "proa.disk"];
@@ -30,6 +34,8 @@ const TOO_LATE: [&str; 3] = ["console", "memmap", "proa.disk"];
 /// the kernel command line, which are stronger. A machine boots without them, too.
 pub fn mount(slots: &Slots) {
     let read = || -> Result<(), StartError> {
+        let loader = cluster_key::split(&fs::read_to_string("/proc/cmdline").unwrap_or_default()).rest;
+        mounts::write(Path::new(LOADER_FILE), &loader)?;
         let Some(partition) = slots.boot_partition() else { return Ok(()) };
         let device = device(slots.disk(), partition.number, partition.first_lba)?;
         let folder = in_new_root("boot");
@@ -40,6 +46,29 @@ pub fn mount(slots: &Slots) {
     };
     if let Err(error) = read() {
         console::say(format_args!("cannot read the boot partition: {}", console::chain(&error)));
+    }
+}
+
+/// Updates `/proc/cmdline` from `cmdline.txt` on a running machine, for programs that start afterwards.
+///
+/// # Errors
+/// A file cannot be read or written.
+pub fn reload_words() -> io::Result<()> {
+    let text = decode_any(&fs::read(Path::new("/boot").join(WORDS_FILE)).unwrap_or_default());
+    let words: String = lines(&text).flatten().map(|line| format!("{line} ")).collect();
+    let loader = fs::read_to_string(LOADER_FILE)?;
+    put_over_command_line(|_| words + loader.trim()).map_err(io::Error::other)
+}
+
+/// Runs `write`, and repeats it with the partition at `directory` mounted read-write if that is necessary.
+pub fn while_writable(directory: &Path, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    let remount = |flags| sys::mount(Path::new(""), directory, "", libc::MS_REMOUNT | FLAGS | flags, "");
+    match write() {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            remount(0)?;
+            write().and(remount(libc::MS_RDONLY))
+        }
+        result => result,
     }
 }
 

@@ -162,7 +162,8 @@ fn take(kept: &Path, given: &str) -> Result<(), StartError> {
     // What tells keys from each other is no secret, and nothing follows from it.
     let name = keys.as_ref().map_or_else(|_| "none".to_owned(), Keys::names);
     let known = fs::read_to_string(&mark).unwrap_or_default();
-    if known == name && kept.exists() {
+    // `proactl auth disable` renames the file, and cannot remove a key that the firmware passes.
+    if known == name && (kept.exists() || kept.with_extension("disabled").exists()) {
         return Ok(());
     }
     let text = match keys {

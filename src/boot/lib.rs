@@ -9,6 +9,7 @@ mod arp;
 mod boot_partition;
 mod cluster_key;
 mod command_line;
+pub mod config_trial;
 mod console;
 mod cpio;
 mod disk_list;
@@ -35,8 +36,9 @@ mod sys;
 mod time;
 mod units;
 mod watchdog;
+pub mod wipe;
 
-pub use boot_partition::check_words;
+pub use boot_partition::{LOADER_FILE, check_words, reload_words};
 pub use cluster_key::holds_key;
 pub use error::InstallError;
 pub use install::{Installation, list_disks};

@@ -3,7 +3,7 @@
 use crate::{
     boot_partition, cluster_key,
     command_line::{command_line, hide_key},
-    console,
+    config_trial, console,
     disks::{SYS_BLOCK, device},
     error::{StartError, cannot},
     growth,
@@ -14,6 +14,7 @@ use crate::{
     network::{self, Network},
     settings, stage1, sys, time, units,
     watchdog::{self, Armed},
+    wipe,
 };
 use proa_base::{
     cmdline::Word,
@@ -43,6 +44,9 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     // The first stage may be of an earlier release, which mended less.
     stage1::mend_and_tell(&mut slots);
     boot_partition::mount(&slots);
+    if wipe::is_requested(&slots) {
+        return wipe::run(&slots);
+    }
     if let Err(error) = hide_key() {
         console::say(format_args!(
             "cannot hide the cluster key in the kernel command line: {}",
@@ -92,9 +96,21 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     } else if let Err(error) = mounts::open_top() {
         console::say(format_args!("only /var is writable: {}", console::chain(&error)));
     }
+    check_config_trial();
     tell(network.start(Path::new(SYSROOT)));
     console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
     Ok(mounts::switch_root()?)
+}
+
+fn check_config_trial() {
+    match config_trial::check_boot(Path::new(SYSROOT)) {
+        Ok(false) => {}
+        Ok(true) => {
+            console::say_for_the_log("the new settings were not confirmed; rebooting with the previous ones");
+            console::say(format_args!("cannot reboot: {}", sys::restart()));
+        }
+        Err(error) => console::say_for_the_log(format_args!("unconfirmed settings: {error}")),
+    }
 }
 
 /// The first stage's record, with what only the release knows of itself.

@@ -1,0 +1,82 @@
+//! Erases a retired machine's disk before `/var` is mounted.
+//!
+//! The request is on the boot partition, which is erased last, so a wipe resumes after a power failure.
+
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::{self, Seek, SeekFrom};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use proa_update_disk::{Disk, Slots};
+use proa_update_model::boot_record::{BootRecord, RECORD_PATH};
+
+use crate::disks::{SYS_BLOCK, device};
+use crate::error::{StartError, cannot};
+use crate::{console, mounts::in_new_root, sys, watchdog};
+
+/// The request. It names the state partition, so that a copy on another disk has no effect.
+pub const REQUEST_FILE: &str = "/boot/wipe.txt";
+/// Source: linux/fs.h.
+const BLKZEROOUT: libc::Ioctl = 0x127f;
+/// The protective MBR and the GPT header, with sectors of up to 4096 bytes.
+const TABLE_BYTES: usize = 8192;
+
+/// The content of [`REQUEST_FILE`] for the disk that this machine has booted from.
+///
+/// # Errors
+/// The machine has no such disk.
+pub fn request() -> Result<String, Box<dyn std::error::Error>> {
+    let record: BootRecord = serde_json::from_slice(&fs::read(RECORD_PATH)?)?;
+    let slots = Slots::find(Disk::open_known(record.disk.as_ref(), Path::new(SYS_BLOCK))?)?;
+    let slots = slots.filter(|slots| slots.boot_partition().is_some());
+    Ok(slots
+        .and_then(|slots| slots.state())
+        .ok_or("the disk has no boot or state partition")?
+        .guid
+        .to_string())
+}
+
+pub(crate) fn is_requested(slots: &Slots) -> bool {
+    let request = fs::read_to_string(in_new_root(REQUEST_FILE)).ok();
+    request.zip(slots.state()).is_some_and(|(request, state)| request == state.guid.to_string())
+}
+
+/// Zeroes everything except the slots, which hold only public releases, and powers off.
+pub(crate) fn run(slots: &Slots) -> Result<Infallible, StartError> {
+    console::say("this machine was retired: erasing its disk");
+    // A large disk takes hours. If the watchdog fires even so, the wipe starts again.
+    let _ = watchdog::disarm();
+    sys::unmount(&in_new_root("boot")).map_err(cannot("unmount the boot partition"))?;
+    for partition in [slots.state(), slots.boot_partition()].into_iter().flatten() {
+        zero(&device(slots.disk(), partition.number, partition.first_lba)?)
+            .map_err(cannot("erase a partition"))?;
+    }
+    zero_tables(slots.disk()).map_err(cannot("erase the partition table"))?;
+    console::say("the disk is erased; powering off");
+    // SAFETY: neither call takes a pointer.
+    unsafe {
+        libc::tcdrain(libc::STDOUT_FILENO);
+        libc::reboot(libc::RB_POWER_OFF);
+    }
+    Err(cannot("power off")(io::Error::last_os_error()))
+}
+
+fn zero(path: &Path) -> io::Result<()> {
+    let mut device = File::options().write(true).open(path)?;
+    let range = [0, device.seek(SeekFrom::End(0))?];
+    // SAFETY: the kernel reads two 64-bit numbers from the pointer.
+    if unsafe { libc::ioctl(device.as_raw_fd(), BLKZEROOUT, range.as_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    device.sync_all()
+}
+
+fn zero_tables(disk: &Disk) -> io::Result<()> {
+    let device = File::options().write(true).open(disk.path())?;
+    for offset in [0, disk.bytes() - TABLE_BYTES as u64] {
+        device.write_all_at(&[0; TABLE_BYTES], offset)?;
+    }
+    device.sync_all()
+}
