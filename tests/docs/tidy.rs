@@ -35,6 +35,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-admin-model"]),
     ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
     ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key"]),
+    ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-etcd-api", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
     ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-boot", "proa-compose", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net", "proa-network-daemon", "proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-metrics"]),

@@ -1,0 +1,149 @@
+//! Backups on the machines, and backup directories on the operator's computer.
+
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use proa_admin_model::backup::{Archive, Backup, FORMAT, MANIFEST, Manifest};
+use proa_admin_model::inventory::{Machine, replicas};
+use proa_admin_model::route::Route;
+use proa_admin_model::status::{Report, reachable};
+use proa_base::percent::component;
+
+use crate::volumes::{self, Consistency};
+use crate::{About, Cluster, Error, Result, observe, say, wire};
+
+/// Creates a backup on each machine that keeps them, and returns one.
+///
+/// # Errors
+/// None of them succeeded.
+pub async fn create(cluster: &Cluster) -> Result<(Machine, Backup)> {
+    let (machines, mut last) = (cluster.machines().await?, Err(Error::from("no machine keeps backups")));
+    for machine in replicas(&machines) {
+        match cluster.on(machine).call::<Backup>(Route::CreateBackup, "", &()).await {
+            Ok(backup) => {
+                say(format!("{}: created and verified backup {}", machine.name, backup.name));
+                last = Ok((machine.clone(), backup));
+            }
+            Err(error) if error.status == 403 => return Err(error),
+            Err(error) => {
+                eprintln!("warning: {error}");
+                last = last.or(Err("no machine could create a backup".into()));
+            }
+        }
+    }
+    last
+}
+
+pub(crate) fn find(reports: &[Report], name: &str) -> Result<(Machine, Backup)> {
+    let found = reachable(reports).find_map(|(it, status)| {
+        Some((it.clone(), status.backups.iter().find(|it| it.name == name)?.clone()))
+    });
+    found.ok_or_else(|| format!("{name} is neither a file nor a backup in proactl backup list").into())
+}
+
+/// Saves a snapshot, by default a new one, and optionally all volumes.
+///
+/// # Errors
+/// The directory is in use, or a download fails.
+pub async fn save(
+    cluster: &Cluster,
+    path: &Path,
+    name: Option<&str>,
+    volumes: Option<Consistency>,
+    consent: crate::Consent,
+) -> Result {
+    let mut directory = Directory::create(path)?;
+    let export = match volumes {
+        Some(consistency) => Some(volumes::Export::plan(cluster, None, consistency).await?),
+        None => None,
+    };
+    if let Some(export) = &export
+        && !export.is_approved(consent)?
+    {
+        return Ok(());
+    }
+    // Before the export, which scales services to zero.
+    let (machine, backup) = match name {
+        Some(name) => find(&observe::all(cluster).await?, name)?,
+        None => create(cluster).await?,
+    };
+    directory.manifest.store =
+        Some(directory.download(cluster.on(&machine), Route::ReadBackup, &backup.name, "store.db").await?);
+    directory.manifest.key = backup.key;
+    if let Some(export) = export {
+        export.run(cluster, &mut directory).await?;
+    }
+    directory.finish()
+}
+
+/// A backup directory.
+pub(crate) struct Directory {
+    path: PathBuf,
+    pub manifest: Manifest,
+}
+
+impl Directory {
+    /// Marks a directory as unfinished, so that a later run may overwrite its files.
+    const UNFINISHED: &str = "unfinished";
+
+    pub fn create(path: &Path) -> Result<Self> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).about(path.display())?;
+        if path.read_dir()?.next().is_some() && !path.join(Self::UNFINISHED).exists() {
+            return Err(format!("{} is not empty; specify a new directory", path.display()).into());
+        }
+        std::fs::write(path.join(Self::UNFINISHED), "").about(path.display())?;
+        Ok(Self {
+            path: std::path::absolute(path)?,
+            manifest: Manifest { format: FORMAT, ..Manifest::default() },
+        })
+    }
+
+    pub async fn download(
+        &self,
+        peer: crate::Peer<'_>,
+        route: Route,
+        object: &str,
+        file: &str,
+    ) -> Result<Archive> {
+        let body = peer.open(route, &component(object)).await?.into_body();
+        Ok(Archive { sha256: wire::save(body, &self.path.join(file), 0o600).await?, file: file.to_owned() })
+    }
+
+    pub fn finish(self) -> Result {
+        proa_base::file::replace_secret(
+            &self.path.join(MANIFEST),
+            &serde_json::to_vec_pretty(&self.manifest)?,
+        )
+        .about(self.path.display())?;
+        std::fs::remove_file(self.path.join(Self::UNFINISHED))?;
+        say(format!("Saved to {}", self.path.display()));
+        Ok(())
+    }
+
+    /// Reads the manifest and verifies all files. Their names become full paths.
+    pub fn read(path: &Path) -> Result<Manifest> {
+        let file = path.join(MANIFEST);
+        let bytes = std::fs::read(&file)
+            .about(format!("{} is not a complete backup or export: {MANIFEST}", path.display()))?;
+        let mut manifest: Manifest =
+            serde_json::from_str(&proa_base::text::decode_any(&bytes)).about(file.display())?;
+        if manifest.format != FORMAT {
+            return Err(
+                format!("{} has format {}, expected {FORMAT}", file.display(), manifest.format).into()
+            );
+        }
+        for archive in
+            manifest.volumes.iter_mut().filter_map(|it| it.archive.as_mut()).chain(&mut manifest.store)
+        {
+            archive.file = path.join(&archive.file).display().to_string();
+            if wire::digest(archive.file.as_ref())? != archive.sha256 {
+                return Err(format!(
+                    "{} is damaged: its checksum differs from the one in {MANIFEST}",
+                    archive.file
+                )
+                .into());
+            }
+        }
+        Ok(manifest)
+    }
+}

@@ -1,0 +1,90 @@
+// The JSON of /api/state and /api/audit, as far as the page uses it.
+
+interface Status {
+  version: string;
+  uptime_s: number;
+  usage: { cpu_percent: number; memory_percent: number; disk_percent: number };
+  history: number[][];
+  problems: string[];
+  store: { has_quorum: boolean; members: Record<string, string[]>; member: Member | null };
+  update: { state: string; percent: number; error: string; group: string };
+  backups: { name: string; created_unix_s: number; revision: number; size_bytes: number }[];
+}
+
+interface Member {
+  id: string;
+  is_leader: boolean;
+  raft_index: number;
+  size_bytes: number;
+  errors: string[];
+}
+
+interface Machine {
+  id: string;
+  name: string;
+  address: string;
+  metadata: Record<string, string>;
+  member: string | null;
+  status: Status | null;
+}
+
+interface Service {
+  name: string;
+  state: string;
+  version: number;
+  image: string | null;
+  desired: number;
+  ready: number;
+  routes: { url: string }[];
+  failure: { version: number; reason: string } | null;
+  replicas: { unit: string; machine: string; version: number; phase: string; restarts: number }[];
+  history: { version: number; cause: string; image: string | null }[];
+}
+
+interface Unit {
+  name: string;
+  machineID: string;
+  systemdActiveState: string;
+  systemdSubState: string;
+  restarts?: number;
+}
+
+interface View {
+  machines: { id: string; state?: string }[];
+  services: Service[];
+  units: Unit[];
+  locks: { group: string; holder: string; since_unix_s: number | null }[];
+  rollouts: { group: string; channel: string; version: string; is_paused: boolean; halt: string | null }[];
+}
+
+interface State {
+  version: number;
+  name: string;
+  error: string | null;
+  machines: Machine[];
+  view: View | null;
+  findings: { severity: string; kind: string; cause: string; remedy: string }[];
+}
+
+interface AuditEntry {
+  time_unix_us: number;
+  machine: string;
+  text: string;
+}
+
+/** Everything that a page is rendered from. */
+interface Model {
+  state: State;
+  view: View;
+  /** Host names by machine ID. */
+  names: Map<string, string>;
+  /** The service or unit in the address. */
+  subject: string;
+  filter: string;
+  /** The first visible row of each table, by its title. */
+  offsets: Map<string, number>;
+  logs: string | null;
+  audit: AuditEntry[] | null;
+}
+
+type Content = Node | string;

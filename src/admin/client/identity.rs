@@ -1,0 +1,122 @@
+//! The operator's identity and key files.
+
+use std::path::{Path, PathBuf};
+
+use proa_admin_model::{age, context::EXPIRY_WARNING_S};
+use proa_base::{file::replace_secret, random::random, text::decode_any};
+use proa_key::{Authority, ClusterKey, Keys, Person, Role};
+use proa_net::tls::{ClientTls, Pass, certificates, common_name, read_keys, x509::Certificate};
+
+use crate::{About, Result, contexts::variable, now_unix_ms};
+
+/// The same as the default of `proa-key issue`.
+const VALIDITY_S: u64 = 365 * 86_400;
+
+/// The expiry of the first certificate in a file, in Unix time.
+pub fn expiry(path: &Path) -> Option<u64> {
+    Certificate::of(certificates(path).ok()?.first()?)?.not_after_s.try_into().ok()
+}
+
+/// Prints a warning if an identity expires soon. An expired one is an error when it is used.
+pub fn warn_of_expiry(program: &str, path: &Path) {
+    if let Some(left_s @ 1..EXPIRY_WARNING_S) =
+        expiry(path).map(|expiry| expiry.saturating_sub(now_unix_ms() / 1000))
+    {
+        eprintln!(
+            "{program}: warning: the identity {} expires in {}; create a new one with `proa-key issue`",
+            path.display(),
+            age(left_s)
+        );
+    }
+}
+
+/// The text of an identity file.
+///
+/// # Errors
+/// It is not a valid identity.
+pub fn read(path: &Path) -> Result<String> {
+    ClientTls::new(Pass::Person(path.to_owned()).into())?;
+    Ok(decode_any(&std::fs::read(path)?).trim_end().to_owned() + "\n")
+}
+
+/// A new operator's identity for the current Unix user.
+///
+/// # Errors
+/// There is no randomness.
+pub fn issue(key: &ClusterKey) -> Result<String> {
+    let name =
+        variable("USER").filter(|name| proa_key::check_name(name).is_ok()).unwrap_or("operator".into());
+    issue_to(key, name, now_unix_ms() / 1000 + VALIDITY_S)
+}
+
+fn issue_to(key: &ClusterKey, name: String, until_unix_s: u64) -> Result<String> {
+    let person = Person {
+        name,
+        role: Role::Operator,
+        made_unix_s: now_unix_ms() / 1000,
+        until_unix_s,
+        random: random()?,
+    };
+    Ok(Authority::new(key).person(&person).pem)
+}
+
+/// The file that keeps an identity from before a rotation.
+pub(crate) fn previous(path: &Path) -> PathBuf {
+    format!("{}.previous", path.display()).into()
+}
+
+/// Replaces an identity with one from the new key that trusts machines with either key.
+pub(crate) fn switch(path: &Path, key: &ClusterKey) -> Result {
+    let (authority, chain, old) = (Authority::new(key), certificates(path)?, read(path)?);
+    if chain.get(1).is_some_and(|issuer| **issuer == authority.certificate()) {
+        return Ok(());
+    }
+    let (name, until) = common_name(&chain[0]).zip(expiry(path)).ok_or("the identity has no name")?;
+    let trusted = blocks(&old).filter(|block| is_certificate(block)).skip(1).collect::<String>();
+    write(&previous(path), &(old.clone() + &authority.pem()))?;
+    write(path, &(issue_to(key, name, until)? + &trusted))
+}
+
+/// Removes the old CAs that [`switch`] has appended.
+pub(crate) fn finish(path: &Path) -> Result {
+    let text = read(path)?;
+    let (certificates, keys): (Vec<_>, Vec<_>) = blocks(&text).partition(|block| is_certificate(block));
+    write(path, &certificates.into_iter().take(2).chain(keys).collect::<String>())
+}
+
+fn blocks(pem: &str) -> impl Iterator<Item = String> {
+    pem.split("-----BEGIN ").skip(1).map(|rest| format!("-----BEGIN {rest}"))
+}
+
+fn is_certificate(block: &str) -> bool {
+    block.starts_with("-----BEGIN CERTIFICATE")
+}
+
+fn write(path: &Path, text: &str) -> Result {
+    replace_secret(&std::path::absolute(path)?, text.as_bytes())
+        .about(format!("cannot write {}", path.display()))
+}
+
+/// A cluster key and its file, which is created only after the operator's consent.
+pub(crate) struct KeyFile<'a> {
+    pub key: ClusterKey,
+    pub path: &'a Path,
+}
+
+impl<'a> KeyFile<'a> {
+    pub fn open(path: &'a Path) -> Result<Self> {
+        let key = if path.try_exists()? { read_keys(path)?.own } else { ClusterKey::from_random(random()?) };
+        Ok(Self { key, path })
+    }
+
+    pub fn plan(&self) -> String {
+        match self.path.exists() {
+            true => format!("Use the key {} in {}.", self.key.cluster(), self.path.display()),
+            false => format!("Generate a cluster key and save it as {}.", self.path.display()),
+        }
+    }
+
+    pub fn save(&self) -> Result {
+        if self.path.exists() { Ok(()) } else { write(self.path, &Keys::new(self.key.clone()).render()) }
+    }
+}

@@ -1,0 +1,114 @@
+//! Collects the state of many machines.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, stream};
+use proa_admin_model::status::{Checks, Report, reachable};
+use proa_admin_model::{
+    context::Context, doctor::Observation, inventory::Machine, logs::AuditEntry, route::Route,
+};
+use proa_net::web::ask::{Place, ask};
+
+use crate::{Cluster, Result, identity, now_unix_ms};
+
+/// Concurrent requests. An endpoint allows each user 256 connections.
+pub const CONCURRENCY: usize = 64;
+
+/// Runs requests concurrently, and returns their results in order.
+pub async fn gather<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    // Not `buffered`: one dead machine would hold up all those behind it.
+    let (mut running, mut results) = (stream::FuturesUnordered::new(), BTreeMap::new());
+    for (index, request) in requests.into_iter().enumerate() {
+        if running.len() == CONCURRENCY {
+            results.extend(running.next().await);
+        }
+        running.push(async move { (index, request.await) });
+    }
+    results.extend(running.collect::<Vec<_>>().await);
+    results.into_values().collect()
+}
+
+async fn report(cluster: &Cluster, machine: Machine) -> Report {
+    let sent_ms = now_unix_ms().cast_signed();
+    match cluster.on(&machine).status().await {
+        Ok(status) => {
+            let time_ms = status.time_unix_ms.cast_signed();
+            let clock_offset_ms = (time_ms - now_unix_ms().cast_signed(), time_ms - sent_ms);
+            Report { machine, status: Some(status), error: None, clock_offset_ms }
+        }
+        Err(error) => Report { machine, error: Some(error.message), ..Report::default() },
+    }
+}
+
+/// The status of some machines.
+pub async fn reports(cluster: &Cluster, machines: Vec<Machine>) -> Vec<Report> {
+    gather(machines.into_iter().map(|machine| report(cluster, machine)).collect()).await
+}
+
+/// The status of all machines.
+///
+/// # Errors
+/// No endpoint responds.
+pub async fn all(cluster: &Cluster) -> Result<Vec<Report>> {
+    Ok(reports(cluster, cluster.machines().await?).await)
+}
+
+/// The machines that responded.
+pub(crate) fn alive(reports: &[Report]) -> Vec<Machine> {
+    reachable(reports).map(|(machine, _)| machine.clone()).collect()
+}
+
+pub(crate) async fn checks(cluster: &Cluster, machines: Vec<Machine>) -> BTreeMap<String, Checks> {
+    let results = gather(machines.iter().map(|it| cluster.on(it).get(Route::Checks, "")).collect()).await;
+    machines
+        .into_iter()
+        .zip(results)
+        .filter_map(|(machine, checks)| Some((machine.id, checks.ok()?)))
+        .collect()
+}
+
+/// Everything that `proactl doctor` needs.
+///
+/// # Errors
+/// No endpoint responds.
+pub async fn everything(cluster: &Cluster) -> Result<Observation> {
+    let machines = all(cluster).await?;
+    let view = match reachable(&machines).find(|(_, status)| status.store.has_quorum) {
+        Some((machine, _)) => Some(cluster.on(machine).get(Route::Cluster, "").await?),
+        None => None,
+    };
+    let checks = checks(cluster, alive(&machines)).await;
+    let identity_expiry_unix_s = cluster.identity().and_then(identity::expiry);
+    Ok(Observation { machines, checks, view, identity_expiry_unix_s, now_unix_s: now_unix_ms() / 1000 })
+}
+
+/// The recent audit entries of some machines, oldest first, and the errors of those that did not respond.
+pub async fn audit_log(cluster: &Cluster, machines: &[Machine]) -> (Vec<AuditEntry>, Vec<crate::Error>) {
+    let (mut entries, mut errors) = (Vec::new(), Vec::new());
+    for result in
+        gather(machines.iter().map(|it| cluster.on(it).get::<Vec<_>>(Route::Audit, "")).collect()).await
+    {
+        result.map_or_else(|error| errors.push(error), |some| entries.extend(some));
+    }
+    entries.sort();
+    (entries, errors)
+}
+
+/// A URL of the context's store that accepts requests without an identity.
+pub async fn open_store(context: &Context) -> Option<String> {
+    for text in (Context { identity: None, ..context.clone() }).store_urls() {
+        let place = Place { url: proa_etcd_api::url::parse(&text).ok()?, tls: None };
+        // `/proa/`, which local programs cannot read either if there is a key.
+        let response = ask(
+            &place,
+            http::Method::POST,
+            "/v3/kv/range",
+            "application/json",
+            r#"{"key":"L3Byb2Ev"}"#.into(),
+        );
+        if response.await.is_ok_and(|response| response.status == 200) {
+            return Some(text);
+        }
+    }
+    None
+}

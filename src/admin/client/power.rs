@@ -1,0 +1,210 @@
+//! Rebooting, powering off and retiring machines.
+
+use std::time::Duration;
+
+use proa_admin_model::status::{Status, reachable};
+use proa_admin_model::{inventory::Machine, route::Route, task::Task};
+use proa_fleet_model::cordon::Cordon;
+use serde_json::json;
+
+use crate::{About, Cluster, Consent, Result, UNREACHABLE, observe, retry, say};
+
+/// Servers can take ten minutes to boot, after a drain of ten minutes.
+pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The same as the default of `update.drain-timeout`.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time for daemons to restart, or for a stopped machine's lease to expire.
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The care with which a machine is shut down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Shutdown {
+    /// Preserve the store's quorum, and drain the machine first.
+    Graceful,
+    /// Without regard for the cluster.
+    Forced,
+}
+
+/// The problems that a machine did not have before.
+pub(crate) fn new_problems(before: &Status, now: &Status) -> Result {
+    let problems: Vec<&str> =
+        now.problems.iter().filter(|it| !before.problems.contains(it)).map(String::as_str).collect();
+    if problems.is_empty() { Ok(()) } else { Err(problems.join(", ").into()) }
+}
+
+/// Runs a task that ends with a shutdown, which may kill it or its connection.
+async fn shut_down(cluster: &Cluster, machine: &Machine, task: Task) -> Result {
+    let peer = cluster.on(machine);
+    let response =
+        peer.send(peer.request(Route::Task, ""), crate::wire::full(serde_json::to_vec(&task)?)).await?;
+    match peer.lines(response.into_body(), |line| say(format!("{}: {line}", machine.name))).await {
+        Ok(1..128) => {
+            Err(format!("{}: the shutdown failed; --force skips the reboot lock and the drain", machine.name)
+                .into())
+        }
+        Err(error) if error.status != UNREACHABLE => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+pub(crate) async fn start_reboot(cluster: &Cluster, machine: &Machine, shutdown: Shutdown) -> Result {
+    say(format!("{}: rebooting", machine.name));
+    shut_down(cluster, machine, if shutdown == Shutdown::Forced { Task::RebootNow } else { Task::Reboot })
+        .await
+}
+
+/// Waits until a machine has booted again and is as healthy as before.
+pub(crate) async fn wait_for_boot(cluster: &Cluster, machine: &Machine, before: &Status) -> Result<Status> {
+    retry(BOOT_TIMEOUT, || async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let status = cluster.on(machine).status().await?;
+        let result = if status.boot == before.boot {
+            Err("it has not rebooted".into())
+        } else {
+            new_problems(before, &status)
+        };
+        result.about(&machine.name).map(|()| status)
+    })
+    .await
+}
+
+/// Reboots machines one at a time.
+///
+/// # Errors
+/// The first machine that does not come back healthy.
+pub async fn reboot(cluster: &Cluster, machines: &[Machine], shutdown: Shutdown) -> Result {
+    for machine in machines {
+        let before = cluster.on(machine).status().await?;
+        start_reboot(cluster, machine, shutdown).await?;
+        say(format!(
+            "{}: back with version {}",
+            machine.name,
+            wait_for_boot(cluster, machine, &before).await?.version
+        ));
+    }
+    Ok(())
+}
+
+/// Moves a machine's units, and returns whether it was cordoned before.
+async fn drain(cluster: &Cluster, machine: &Machine, reason: &str) -> Result<bool> {
+    say(format!("{}: draining", machine.name));
+    let path = format!("v1/cordons/{}", machine.id);
+    let previous = cluster.any().get::<Cordon>(Route::Fleet, &path).await.ok().map(|it| it.record.reason);
+    let body = json!({"drain": true, "reason": previous.as_deref().unwrap_or(reason)});
+    cluster.delegate(Route::Fleet, "PUT", &path, Some(body)).await?;
+    let last = std::sync::Mutex::new(String::new());
+    let drained = retry(DRAIN_TIMEOUT, || async {
+        let Some(unit) = cluster.any().get::<Cordon>(Route::Fleet, &path).await?.remaining.pop() else {
+            return Ok(());
+        };
+        let line = format!("{}: waiting for {} to move. {}", machine.name, unit.name, unit.reason);
+        if last.lock().is_ok_and(|mut last| std::mem::replace(&mut *last, line.clone()) != line) {
+            say(line.trim_end());
+        }
+        Err(line.into())
+    });
+    drained
+        .await
+        .map_err(|error| error.hint("pass --force to skip the drain, or undo it with fleetctl uncordon"))?;
+    Ok(previous.is_some_and(|it| it != reason))
+}
+
+/// Powers machines off. If that is the whole cluster, their units stay where they are.
+///
+/// # Errors
+/// The other machines would lose their quorum, or a machine cannot be drained.
+pub async fn power_off(
+    cluster: &Cluster,
+    mut machines: Vec<Machine>,
+    shutdown: Shutdown,
+    consent: Consent,
+) -> Result {
+    let reports = observe::all(cluster).await?;
+    let others: Vec<_> =
+        reachable(&reports).filter(|(other, _)| machines.iter().all(|it| it.id != other.id)).collect();
+    let drains = shutdown == Shutdown::Graceful && !others.is_empty();
+    let members = reachable(&reports).map(|(_, status)| status.store.members.len()).max().unwrap_or(0);
+    let loses_members = machines.iter().any(|machine| machine.member.is_some());
+    if drains
+        && loses_members
+        && others.iter().filter(|(_, status)| status.store.member.is_some()).count() <= members / 2
+    {
+        return Err("the store would lose its quorum; pass --force to power off anyway".into());
+    }
+    let verb = if drains { "Drain and power off" } else { "Power off" };
+    if !consent.approves(
+        &machines.iter().map(|it| format!("{verb} {} ({}).", it.name, it.address)).collect::<Vec<_>>(),
+    )? {
+        return Ok(());
+    }
+    cluster.endpoints_last(&mut machines);
+    let mut cordoned = Vec::new();
+    for machine in machines.iter().filter(|_| drains) {
+        if !drain(cluster, machine, "power off").await? {
+            cordoned.push(format!("{:.8}", machine.id));
+        }
+    }
+    for machine in &machines {
+        shut_down(cluster, machine, Task::PowerOff).await?;
+        say(format!("{}: powering off", machine.name));
+    }
+    if !cordoned.is_empty() {
+        say(format!("After the next start, run: fleetctl uncordon {}", cordoned.join(" ")));
+    }
+    Ok(())
+}
+
+/// Removes a machine from the cluster, and erases its disk if it is reachable.
+///
+/// # Errors
+/// It has volumes that are not in `discarded`, or the store refuses to remove it.
+pub async fn retire(
+    cluster: &Cluster,
+    machine: &Machine,
+    shutdown: Shutdown,
+    discarded: &[String],
+    consent: Consent,
+) -> Result {
+    let reports = observe::all(cluster).await?;
+    let (own, others): (Vec<_>, Vec<_>) = reachable(&reports).partition(|(it, _)| it.id == machine.id);
+    let other = others.iter().max_by_key(|(_, status)| status.store.has_quorum).map(|(it, _)| cluster.on(it));
+    let name = &machine.name;
+    if other.is_some() && cluster.context.endpoints.len() == 1 && cluster.first_id() == Some(&machine.id) {
+        return Err(format!("{name} is the only endpoint; pass another machine with --endpoints").into());
+    }
+    let mut plan = Vec::new();
+    for volume in
+        cluster.view().await?.volumes.iter().filter(|it| it.machine == machine.id && !own.is_empty())
+    {
+        if !discarded.contains(&volume.id) {
+            return Err(format!(
+                "{name} has the data of {0}; run proactl volume move {0} --to MACHINE, or pass --discard {0}",
+                volume.id
+            )
+            .into());
+        }
+        plan.push(format!("Destroy the data of {}.", volume.id));
+    }
+    plan.push(match own.is_empty() {
+        true => format!("Remove {name} from the cluster. It is unreachable, so its disk is NOT erased: rotate the key unless it is destroyed."),
+        false => format!("Remove {name} ({}) from the cluster, ERASE ITS DISK and power it off.", machine.address),
+    });
+    if !consent.approves(&plan)? {
+        return Ok(());
+    }
+    if other.is_some() && !own.is_empty() && shutdown == Shutdown::Graceful {
+        drain(cluster, machine, "retired").await?;
+    }
+    if let Some((other, member)) = other.zip(machine.member.as_ref()) {
+        retry(Duration::from_secs(20), || other.call::<()>(Route::RemoveMember, member, &())).await?;
+    }
+    if !own.is_empty() {
+        cluster.on(machine).call::<()>(Route::Wipe, &machine.id, &()).await?;
+        say(format!("{name}: erasing its disk; it powers off when that is complete"));
+    }
+    if let Some(other) = other {
+        retry(SETTLE_TIMEOUT, || other.call::<()>(Route::Forget, &machine.id, &())).await?;
+    }
+    say(format!("{name}: removed from the cluster"));
+    Ok(())
+}

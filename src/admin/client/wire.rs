@@ -1,0 +1,199 @@
+//! HTTP requests and streamed bodies, for clients and for machines that forward.
+
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::{FutureExt, Stream, TryStreamExt, stream};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::body::{Bytes, Frame, Incoming};
+use proa_etcd_api::url::{self, Address, Url};
+pub use proa_fleet_daemon::http::{Body, full};
+use proa_fleet_model::api::ApiError;
+use proa_net::tls::ClientTls;
+use proa_net::web::{Line, Proxies};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::{About, Error, Result, UNREACHABLE};
+
+/// The header with a file's permission bits, in decimal.
+pub const MODE_HEADER: &str = "proa-mode";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest pause in a body. Commands send keepalives.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit for a response that is read into memory.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Sends a request to `HOST:PORT` over TLS, or to the Unix socket at an absolute path.
+///
+/// # Errors
+/// [`UNREACHABLE`].
+pub async fn send(
+    address: &str,
+    tls: Option<&ClientTls>,
+    mut request: Request<Body>,
+) -> Result<Response<Incoming>> {
+    let (url, tls) = match address.starts_with('/') {
+        true => (Url { encrypted: false, address: Address::Unix(address.into()) }, None),
+        false => (url::parse(&format!("https://{address}"))?, tls),
+    };
+    request.headers_mut().entry(header::HOST).or_insert(HeaderValue::from_static("proa"));
+    let exchange = async {
+        if url.encrypted && tls.is_none() {
+            return Err("the machine API requires a cluster key and an identity; pass --identity FILE, or run proactl auth enable".into());
+        }
+        let line = timeout(CONNECT_TIMEOUT, Line::open(&url, tls, &Proxies::default())).await;
+        let line = line.map_err(|_| "connection timed out")??;
+        Result::Ok(line.talk(&hyper::client::conn::http1::Builder::new()).await?.ask(request).await?)
+    };
+    // Boxed, or every caller's future would contain the state of the TLS handshake.
+    exchange
+        .boxed()
+        .await
+        .map_err(|error| Error::new(UNREACHABLE, format!("cannot reach {address}: {error}")))
+}
+
+/// A successful response.
+///
+/// # Errors
+/// The status and message of any other.
+pub async fn accept(response: Response<Incoming>) -> Result<Response<Incoming>> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let body = read(response.into_body()).await?;
+    let (json, text) =
+        (serde_json::from_slice::<Value>(&body).unwrap_or_default(), String::from_utf8_lossy(&body));
+    let message = json["error"]["message"].as_str().or(json["error"].as_str()).unwrap_or(text.trim());
+    Err(Error::new(status.as_u16(), message))
+}
+
+/// A response with JSON.
+pub fn json(value: &impl serde::Serialize) -> Response<Body> {
+    proa_fleet_daemon::http::json(StatusCode::OK, value)
+}
+
+/// A response with a media type.
+pub fn content(media_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(full(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}
+
+/// The response for an error, in the format of fleet's API.
+pub fn refusal(error: Error) -> Response<Body> {
+    let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    proa_fleet_daemon::http::json(status, &ApiError::new(error.status, error.message).body())
+}
+
+/// A whole body.
+///
+/// # Errors
+/// It is too large or incomplete.
+pub async fn read(body: Incoming) -> Result<Bytes> {
+    let collected = timeout(IDLE_TIMEOUT, Limited::new(body, MAX_RESPONSE_BYTES).collect()).await;
+    Ok(collected.map_err(|_| interrupted())?.map_err(|_| interrupted())?.to_bytes())
+}
+
+/// The next part of a body; `None` at its regular end.
+///
+/// # Errors
+/// The body is incomplete.
+pub async fn chunk(body: &mut Incoming) -> Result<Option<Bytes>> {
+    let frame = timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| interrupted())?;
+    Ok(frame.transpose().map_err(|_| interrupted())?.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
+pub(crate) fn interrupted() -> Error {
+    Error::new(UNREACHABLE, "the connection was lost")
+}
+
+/// A received body, to be sent on.
+pub fn relay(body: Incoming) -> Body {
+    body.map_err(io::Error::other).boxed_unsync()
+}
+
+/// A streamed body. An error aborts it, so the receiver cannot mistake it for a complete one.
+pub fn streamed(chunks: impl Stream<Item = io::Result<Vec<u8>>> + Send + 'static) -> Body {
+    StreamBody::new(chunks.map_ok(|bytes| Frame::data(bytes.into()))).boxed_unsync()
+}
+
+/// The content of a file or pipe.
+pub fn chunks(reader: impl AsyncRead + Unpin) -> impl Stream<Item = io::Result<Vec<u8>>> {
+    stream::try_unfold(reader, |mut reader| async {
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+        Ok((reader.read_buf(&mut bytes).await? > 0).then_some((bytes, reader)))
+    })
+}
+
+/// A regular file as a body, and its permission bits.
+///
+/// # Errors
+/// It cannot be opened.
+pub async fn open(path: &Path) -> Result<(Body, u32)> {
+    let metadata = tokio::fs::metadata(path).await.about(path.display())?;
+    if !metadata.is_file() {
+        return Err(Error::new(
+            400,
+            format!("{}: expected a regular file; copy a directory with proactl exec tar", path.display()),
+        ));
+    }
+    Ok((streamed(chunks(tokio::fs::File::open(path).await.about(path.display())?)), metadata.mode() & 0o777))
+}
+
+/// A temporary file, which is deleted when it is dropped.
+pub struct Temporary(pub PathBuf);
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Replaces a file with a body, once that is complete and on disk. Returns its SHA-256.
+///
+/// # Errors
+/// The body is incomplete or cannot be written. The old file is then unchanged.
+pub async fn save(mut body: Incoming, path: &Path, mode: u32) -> Result<String> {
+    let write = async {
+        let path = std::path::absolute(path.canonicalize().as_deref().unwrap_or(path))?;
+        let old = path.metadata().ok();
+        if old.as_ref().is_some_and(|old| !old.is_file()) {
+            return Err(Error::new(400, "expected the path of a regular file"));
+        }
+        let temporary = Temporary(path.with_file_name(format!(".proa-{}.part", crate::random_id()?)));
+        let mut file =
+            tokio::fs::File::options().write(true).create_new(true).mode(0o600).open(&temporary.0).await?;
+        let mut digest = Sha256::new();
+        while let Some(bytes) = chunk(&mut body).await? {
+            digest.update(&bytes);
+            file.write_all(&bytes).await?;
+        }
+        file.flush().await?;
+        // Only root can keep the owner, and FAT has neither owners nor modes.
+        let _ = old.as_ref().map(|old| std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid())));
+        let _ = file.set_permissions(PermissionsExt::from_mode(old.map_or(mode, |old| old.mode()))).await;
+        file.sync_all().await?;
+        tokio::fs::rename(&temporary.0, &path).await?;
+        tokio::fs::File::open(path.parent().unwrap_or(&path)).await?.sync_all().await?;
+        Ok(format!("{:x}", digest.finalize()))
+    };
+    write.await.about(format!("cannot write {}", path.display()))
+}
+
+/// The SHA-256 of a file.
+///
+/// # Errors
+/// It cannot be read.
+pub fn digest(path: &Path) -> Result<String> {
+    let mut digest = Sha256::new();
+    std::fs::File::open(path).and_then(|mut file| io::copy(&mut file, &mut digest)).about(path.display())?;
+    Ok(format!("{:x}", digest.finalize()))
+}
