@@ -1,0 +1,215 @@
+//! Applies a configuration change, and reverts it unless the client confirms it in time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proa_admin_client::{About, Error, Result};
+use proa_admin_model::config::{
+    self, Apply, Change, Current, File, MAX_FILES_BYTES, MAX_TIMEOUT_S, Plan, TrialState, TrialStatus,
+};
+use proa_admin_model::status::NEEDS_REBOOT;
+use proa_base::settings::Source;
+use proa_boot::config_trial::{ACTIVE_MARKER, Trial, check_boot, uptime_s, write_file};
+use proa_fleet_model::service::container::SecretBytes;
+
+use crate::system::{self, blocking, read, systemctl};
+use crate::{daemon::Daemon, effective, status};
+
+/// The paths of the files that changes have written.
+pub const MANAGED_FILES: &str = "/var/lib/proa/config/files.json";
+const PARAMETERS_FILE: &str = "/boot/cmdline.txt";
+/// The longest wait for the reboot that activates a change: the default limit for holding the reboot lock.
+const STAGED_TIMEOUT: Duration = Duration::from_secs(3600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+type Files = BTreeMap<String, Option<File>>;
+
+/// A validated change.
+pub struct Prepared {
+    pub plan: Plan,
+    old: Files,
+    new: Files,
+}
+
+fn root() -> &'static Path {
+    Path::new("/")
+}
+
+pub fn private_file(content: impl Into<Vec<u8>>) -> File {
+    File { content: SecretBytes(content.into()), mode: 0o600 }
+}
+
+fn read_files(files: &Files) -> Result<Files> {
+    let mut total_bytes = 0;
+    let files = files.keys().map(|path| {
+        let metadata = match std::fs::symlink_metadata(path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok((path.clone(), None)),
+            result => result.about(path)?,
+        };
+        total_bytes += metadata.len();
+        if !metadata.is_file() || total_bytes > 2 * MAX_FILES_BYTES as u64 {
+            return Err(Error::new(
+                400,
+                format!("cannot replace {path}: expected a regular file of at most {MAX_FILES_BYTES} bytes"),
+            ));
+        }
+        Ok((
+            path.clone(),
+            Some(File { mode: metadata.mode() & 0o7777, ..private_file(std::fs::read(path).about(path)?) }),
+        ))
+    });
+    files.collect()
+}
+
+pub async fn plan(daemon: &Daemon, change: &Change) -> Result<Prepared> {
+    let invalid = |message: String| Error::new(400, message);
+    change.validate(daemon.programs).map_err(invalid)?;
+    check_overrides(daemon, change).await?;
+    let (parameters, loader) = (read(PARAMETERS_FILE), config::words(&read(proa_boot::LOADER_FILE)));
+    let current = Current { parameters: &parameters, loader: &loader, files: &read_files(&change.files)? };
+    let (plan, text) = change.plan(&current).map_err(invalid)?;
+    let mut new = change.files.clone();
+    if config::words(&text) != config::words(&parameters) {
+        proa_boot::check_words(
+            &config::words(&text).iter().map(config::render).collect::<Vec<_>>().join(" "),
+        )
+        .map_err(invalid)?;
+        new.insert(PARAMETERS_FILE.into(), Some(private_file(text)));
+    }
+    let mut managed: BTreeSet<String> = system::load(MANAGED_FILES).unwrap_or_default();
+    managed.extend(change.files.keys().cloned());
+    managed.retain(|path| change.files.get(path) != Some(&None));
+    new.insert(MANAGED_FILES.into(), Some(private_file(serde_json::to_vec(&managed)?)));
+    // A bad setting would be blamed on the new release, and halt its rollout.
+    if plan.reboot && status::update(daemon).await.state == NEEDS_REBOOT {
+        return Err(Error::new(409, "an OS update is waiting for a reboot; run proactl reboot first"));
+    }
+    Ok(Prepared { plan, old: read_files(&new)?, new })
+}
+
+async fn check_overrides(daemon: &Daemon, change: &Change) -> Result {
+    for word in change.words() {
+        let (namespace, name) = word.key.split_once('.').unwrap_or_default();
+        if let Some(program) = daemon.programs.iter().find(|program| program.cmdline == namespace)
+            && effective::overrides(program).await.is_some_and(|unit| unit.source(name) != Source::Default)
+        {
+            return Err(Error::new(
+                409,
+                format!("{} is set in the unit of {}, which takes precedence", word.key, program.name),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Writes a change. If it needs a reboot, the client requests that.
+pub async fn apply(daemon: &Daemon, Apply { id, change, timeout_s }: Apply) -> Result<Plan> {
+    let _changing = daemon.changing.lock().await;
+    if trial_status().is_some_and(|trial| trial.state != TrialState::Reverted) {
+        return Err(Error::new(
+            409,
+            "another change is in progress; run proactl config confirm or proactl config revert",
+        ));
+    }
+    let Prepared { plan, old, new } = plan(daemon, &change).await?;
+    let state = TrialState::Staged;
+    let mut trial =
+        Trial { id, state, timeout_s: timeout_s.min(MAX_TIMEOUT_S), plan: plan.clone(), previous: old };
+    blocking(move || {
+        trial.enter(root(), state)?;
+        let mut result = new.iter().try_for_each(|(path, file)| write_file(root(), path, file.as_ref()));
+        if !trial.plan.reboot {
+            result = result.and_then(|()| trial.enter(root(), TrialState::Active));
+        }
+        Ok(result.inspect_err(|_| drop(trial.revert(root())))?)
+    })
+    .await?;
+    if !plan.reboot {
+        restart(&plan).await?;
+    }
+    Ok(plan)
+}
+
+async fn restart(plan: &Plan) -> Result {
+    proa_boot::reload_words()?;
+    // This daemon waits for the end of the change before it exits.
+    for unit in plan.restart.iter().filter(|unit| *unit != "proad").chain(plan.restart.get("proad")) {
+        let verb = if unit == "systemd-resolved" { "restart" } else { "try-restart" };
+        if let Err(error) = systemctl(&format!("--no-block {verb} {unit}")).await {
+            tracing::warn!("cannot restart {unit}: {error}");
+        }
+    }
+    Ok(())
+}
+
+fn active_since_s() -> Option<u64> {
+    read(ACTIVE_MARKER).parse().ok()
+}
+
+pub fn trial_status() -> Option<TrialStatus> {
+    let Trial { id, state, .. } = Trial::load(root())?;
+    let is_pending = state == TrialState::Reverted && active_since_s().is_some();
+    Some(TrialStatus { id, state: if is_pending { TrialState::Reverting } else { state } })
+}
+
+fn find(id: &str) -> Result<Trial> {
+    Trial::load(root())
+        .filter(|trial| trial.id == id)
+        .ok_or_else(|| Error::new(404, "there is no such unconfirmed change"))
+}
+
+pub async fn confirm(daemon: &Daemon, id: &str) -> Result {
+    let (_changing, trial) = (daemon.changing.lock().await, find(id)?);
+    match trial.state {
+        TrialState::Active => blocking(|| Ok(trial.confirm(root())?)).await,
+        TrialState::Staged => {
+            Err(Error::new(409, "the change is not in effect yet; run proactl reboot first"))
+        }
+        TrialState::Reverting | TrialState::Reverted => Err(Error::new(409, "the change was reverted")),
+    }
+}
+
+pub async fn revert(daemon: &Daemon, id: &str) -> Result {
+    let (_changing, mut trial) = (daemon.changing.lock().await, find(id)?);
+    let plan = trial.plan.clone();
+    if trial.state != TrialState::Reverted {
+        tracing::warn!("reverting an unconfirmed configuration change");
+        blocking(move || Ok(trial.revert(root())?)).await?;
+    }
+    match active_since_s() {
+        None => Ok(()),
+        Some(_) if plan.reboot => system::reboot().await,
+        Some(_) => restart(&plan).await.and(system::remove(ACTIVE_MARKER).await),
+    }
+}
+
+/// Reverts a change at its deadline, and resumes an interrupted revert.
+pub async fn supervise(daemon: Arc<Daemon>) {
+    match blocking(|| Ok(check_boot(root())?)).await {
+        Ok(false) => {}
+        Ok(true) => drop(system::reboot().await),
+        Err(error) => tracing::error!("unconfirmed settings: {error}"),
+    }
+    let mut first_seen = (String::new(), Instant::now());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(trial) = Trial::load(root()) else { continue };
+        if first_seen.0 != trial.id {
+            first_seen = (trial.id.clone(), Instant::now());
+        }
+        let is_due = match (trial.state, active_since_s()) {
+            (TrialState::Staged | TrialState::Active, Some(since_s)) => {
+                uptime_s() >= since_s + trial.timeout_s
+            }
+            (TrialState::Staged, None) => first_seen.1.elapsed() >= STAGED_TIMEOUT,
+            (TrialState::Reverted, since_s) => since_s.is_some(),
+            (TrialState::Active | TrialState::Reverting, _) => true,
+        };
+        if is_due && let Err(error) = revert(&daemon, &trial.id).await {
+            tracing::error!("cannot revert the configuration change: {error}");
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! This machine's record in the store, and a cached copy of all records for when there is no quorum.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, future::ready};
+use proa_admin_client::Result;
+use proa_admin_model::inventory::{Machine, PREFIX, replicas};
+use proa_base::ids::MachineId;
+use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
+use proa_etcd_client::{WatchItem, prefix_range};
+use proa_fleet_daemon::{config::Config, store::Place};
+use proa_fleet_model::{api, cluster::Cluster, registry};
+use tokio::time::{sleep, timeout};
+
+use crate::system::{self, lock, machine_id};
+use crate::{daemon::Daemon, status, updates};
+
+const CACHE: &str = "/var/lib/proa/machines.json";
+/// Without a quorum, every command waits this long before it uses the cache.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(1500);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between checks of this machine's address and membership.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Every machine reads every record after a change, so the pause grows with the cluster: 10 reads a second in all.
+const PAUSE_PER_MACHINE: Duration = Duration::from_millis(100);
+
+pub fn cached() -> Vec<Machine> {
+    system::load(CACHE).unwrap_or_default()
+}
+
+/// Whether this machine keeps backups and update packages.
+pub fn is_replica(daemon: &Daemon) -> bool {
+    let id = machine_id();
+    replicas(&lock(&daemon.inventory)).iter().any(|machine| machine.id == id)
+}
+
+/// All machines, from the store or else from the cache.
+pub async fn list(daemon: &Daemon) -> Vec<Machine> {
+    let own = describe(daemon).await;
+    let _ = timeout(REFRESH_TIMEOUT, refresh(daemon, &own)).await;
+    let mut all = lock(&daemon.inventory).clone();
+    if all.iter().all(|machine| machine.id != own.id) {
+        all.push(own);
+    }
+    all
+}
+
+async fn describe(daemon: &Daemon) -> Machine {
+    let (id, fleet) = (machine_id(), Config::load(&[]).ok());
+    let address =
+        fleet.as_ref().map(|it| it.public_ip).or_else(|| proa_base::machine::advertised_address().ok());
+    let previous = lock(&daemon.inventory).iter().find(|it| it.id == id).and_then(|it| it.member.clone());
+    Machine {
+        id,
+        name: system::read("/proc/sys/kernel/hostname").trim().to_owned(),
+        address: address.map(|address| address.to_string()).unwrap_or_default(),
+        port: daemon
+            .settings
+            .get("listen")
+            .parse()
+            .map_or(proa_admin_model::PORT, |it: SocketAddr| it.port()),
+        metadata: fleet.map(|it| it.metadata).unwrap_or_default(),
+        member: status::member(daemon)
+            .await
+            .map(|it| it.id)
+            .or(previous.filter(|_| daemon.has_member_data())),
+        lock_group: daemon.update_setting("lock-group").to_owned(),
+        has_packages: !updates::stored().is_empty(),
+    }
+}
+
+/// Registers this machine and reads the others. Returns the store's revision.
+async fn refresh(daemon: &Daemon, own: &Machine) -> Result<i64> {
+    let (client, (key, range_end)) = (daemon.client()?, prefix_range(PREFIX.as_bytes()));
+    let response = client.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await?;
+    let records = response.kvs.iter().filter_map(|kv| serde_json::from_slice::<Machine>(&kv.value).ok());
+    let mut all: BTreeMap<String, Machine> = records.map(|it| (it.id.clone(), it)).collect();
+    let is_retired = Path::new(proa_boot::wipe::REQUEST_FILE).exists();
+    if all.insert(own.id.clone(), own.clone()).as_ref() != Some(own) && !is_retired {
+        let (key, value) = (format!("{PREFIX}{}", own.id).into(), serde_json::to_vec(own)?.into());
+        client.put(PutRequest { key, value, ..PutRequest::default() }).await?;
+    }
+    // Only fleet knows the machines on older releases, and metadata that was set through its API.
+    let places = [registry::machines_prefix(), format!("{}metadata/", registry::PREFIX)].map(Place::Under);
+    let entries = daemon.fleet()?.registry.read_together(&places).await?.entries;
+    for api::Machine { id, primary_ip, metadata, .. } in api::machines(&Cluster::from_entries(entries)) {
+        let name = id.parse().map(|id: MachineId| id.hostname()).unwrap_or_default();
+        all.entry(id.clone())
+            .or_insert(Machine { id, name, address: primary_ip, ..Machine::default() })
+            .metadata = metadata;
+    }
+    let mut inventory = lock(&daemon.inventory);
+    // A restored store does not know the machines that have yet to join it.
+    if crate::recovery::progress().is_some() {
+        all = inventory.drain(..).map(|it| (it.id.clone(), it)).chain(all).collect();
+    }
+    *inventory = all.into_values().collect();
+    Ok(response.header.map_or(0, |header| header.revision))
+}
+
+pub async fn follow(daemon: Arc<Daemon>) {
+    loop {
+        if let Err(error) = follow_once(&daemon).await {
+            tracing::debug!("cannot update the list of machines: {error}");
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+async fn follow_once(daemon: &Daemon) -> Result {
+    let own = describe(daemon).await;
+    let revision = refresh(daemon, &own).await?;
+    let all = lock(&daemon.inventory).clone();
+    if all != cached()
+        && let Err(error) = system::save(CACHE, &all).await
+    {
+        tracing::warn!("cannot cache the list of machines: {error}");
+    }
+    sleep(PAUSE_PER_MACHINE * all.len() as u32).await;
+    let (key, end) = prefix_range(PREFIX.as_bytes());
+    let is_change =
+        |item: &WatchItem| ready(!matches!(item, WatchItem::Begun { .. } | WatchItem::Progress { .. }));
+    let mut changes = daemon.client()?.watch(key, end, revision + 1).filter(is_change);
+    while describe(daemon).await == own && timeout(CHECK_INTERVAL, changes.next()).await.is_err() {}
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Readers of the journal: the audit log, and forwarding to a syslog collector.
+
+use std::collections::VecDeque;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proa_admin_client::Result;
+use proa_admin_model::logs::{AuditEntry, DAEMONS, syslog};
+use proa_etcd_api::url::{self, Url};
+use proa_net::tls::{ClientTls, Stream, TlsFiles};
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+use crate::{daemon::Daemon, system};
+
+const MAX_AUDIT_ENTRIES: usize = 200;
+/// The newest lines of the daemons, which are searched for audit entries.
+const AUDIT_WINDOW: &str = "--lines=5000";
+const CURSOR_FILE: &str = "/var/lib/proa/log-cursor";
+/// After a crash, the entries of at most this period are sent again.
+const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub async fn audit_log() -> Result<VecDeque<AuditEntry>> {
+    static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _reading = READING.lock().await;
+    // journald sets the unit itself, so containers cannot forge an entry.
+    let mut command = system::command(&[
+        "journalctl",
+        "--output=json",
+        "--all",
+        "--output-fields=MESSAGE,_HOSTNAME",
+        AUDIT_WINDOW,
+    ]);
+    let output = command.args(DAEMONS.map(|unit| format!("_SYSTEMD_UNIT={unit}.service"))).output().await?;
+    let lines = output.stdout.split(|byte| *byte == b'\n');
+    let mut entries: VecDeque<_> =
+        lines.filter_map(|line| AuditEntry::of(&serde_json::from_slice(line).ok()?)).collect();
+    Ok(entries.split_off(entries.len().saturating_sub(MAX_AUDIT_ENTRIES)))
+}
+
+pub struct Collector {
+    url: Url,
+    is_udp: bool,
+}
+
+impl Collector {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (scheme, address) =
+            text.split_once("://").filter(|(scheme, _)| ["udp", "tcp", "tls"].contains(scheme))?;
+        let url = Url { encrypted: scheme == "tls", ..url::parse(&format!("http://{address}")).ok()? };
+        Some(Self { url, is_udp: scheme == "udp" })
+    }
+
+    async fn connect(&self, daemon: &Daemon) -> Result<Connection> {
+        if let Some(there) = self.url.address.tcp().filter(|_| self.is_udp) {
+            let address = *proa_net::host::lookup(&there.host, there.port)
+                .await?
+                .first()
+                .ok_or("the host has no address")?;
+            let socket = socket2::Socket::new(
+                socket2::Domain::for_address(address),
+                socket2::Type::DGRAM.nonblocking(),
+                None,
+            )?;
+            socket.connect(&address.into())?;
+            return Ok(Connection::Datagram(UdpSocket::from_std(socket.into())?));
+        }
+        let files = TlsFiles {
+            trusted_ca: daemon.settings.given("log-ca-file").map(Into::into),
+            ..TlsFiles::default()
+        };
+        let tls = self.url.encrypted.then(|| ClientTls::new(files)).transpose()?;
+        Ok(Connection::Stream(proa_net::reach(&self.url, tls.as_ref()).await?))
+    }
+}
+
+enum Connection {
+    Datagram(UdpSocket),
+    Stream(Stream<proa_net::Socket>),
+}
+
+impl Connection {
+    /// RFC 5425 requires octet counting over TLS. Over TCP, more collectors accept line breaks.
+    async fn send(&mut self, message: &str) -> std::io::Result<()> {
+        let (stream, framed) = match self {
+            Self::Datagram(socket) => return socket.send(message.as_bytes()).await.map(drop),
+            Self::Stream(stream @ Stream::Tls(_)) => (stream, format!("{} {message}", message.len())),
+            Self::Stream(stream) => (stream, format!("{message}\n")),
+        };
+        stream.write_all(framed.as_bytes()).await?;
+        stream.flush().await
+    }
+
+    /// Waits until the collector disconnects. Otherwise the next message would be lost.
+    async fn closed(&mut self) {
+        match self {
+            Self::Datagram(_) => std::future::pending().await,
+            Self::Stream(stream) => while stream.read_u8().await.is_ok() {},
+        }
+    }
+}
+
+/// Forwards all entries. The journal is the buffer while the collector is down.
+pub async fn forward(daemon: Arc<Daemon>) {
+    let target = daemon.settings.get("log-forward");
+    let Some(collector) = Collector::parse(target) else { return };
+    let (mut cursor, mut last_error) = (system::load(CURSOR_FILE), String::new());
+    loop {
+        if let Err(error) = forward_once(&daemon, &collector, &mut cursor).await {
+            proa_metrics::add("proad_log_errors_total", "Failed connections to the log collector.", 1);
+            if std::mem::replace(&mut last_error, error.to_string()) != error.message {
+                tracing::warn!("cannot forward logs to {target}, retrying: {error}");
+            }
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn forward_once(daemon: &Daemon, collector: &Collector, cursor: &mut Option<String>) -> Result {
+    let mut connection = timeout(NETWORK_TIMEOUT, collector.connect(daemon)).await??;
+    let mut command = system::command(&["journalctl", "--output=json", "--all", "--follow", "--no-tail"]);
+    command
+        .args(cursor.iter().flat_map(|cursor| ["--boot=all".to_owned(), format!("--after-cursor={cursor}")]));
+    let mut child = command.stderr(Stdio::null()).spawn()?;
+    let mut lines = BufReader::new(child.stdout.take().expect("the output is piped")).lines();
+    let (mut saved, mut save_at) = (cursor.clone(), Instant::now());
+    loop {
+        tokio::select! {
+            biased;
+            () = connection.closed() => return Err("the collector closed the connection".into()),
+            () = tokio::time::sleep_until(save_at.into()), if saved != *cursor => {
+                // Logs matter most when the disk is full or hung.
+                let _ = system::probe(system::save(CURSOR_FILE, cursor)).await;
+                (saved, save_at) = (cursor.clone(), Instant::now() + CURSOR_INTERVAL);
+            }
+            line = lines.next_line() => {
+                let entry: Value = serde_json::from_str(&line?.ok_or("journalctl exited")?)?;
+                timeout(NETWORK_TIMEOUT, connection.send(&syslog(&entry))).await??;
+                proa_metrics::add("proad_log_entries_total", "Journal entries sent to the log collector.", 1);
+                *cursor = entry["__CURSOR"].as_str().map(str::to_owned);
+            }
+        }
+    }
+}

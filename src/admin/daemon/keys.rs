@@ -1,0 +1,60 @@
+//! Changes to this machine's cluster key.
+
+use std::collections::BTreeMap;
+
+use proa_admin_client::{About, Result};
+use proa_admin_model::keys::{Request, apply};
+use proa_base::{copied::DAEMONS, file::replace_secret};
+use proa_fleet_daemon::KEYRING_FILE;
+use proa_key::ClusterKey;
+use proa_net::tls::read_keys;
+
+use crate::daemon::Daemon;
+use crate::system::{blocking, load, save, systemctl};
+
+/// The wrapping keys of earlier cluster keys. They decrypt the secrets in older backups, and authenticate nobody.
+const RETIRED_FILE: &str = "retired-secret-keys";
+
+type Keyring = BTreeMap<String, [u8; 32]>;
+
+fn entry(key: &ClusterKey) -> (String, [u8; 32]) {
+    (key.cluster(), key.wrapping_key().0)
+}
+
+pub fn retired(daemon: &Daemon) -> Keyring {
+    load(daemon.key_file.with_file_name(RETIRED_FILE)).unwrap_or_default()
+}
+
+/// Lets fleetd re-encrypt restored secrets that have an earlier key, at its next start.
+pub async fn offer_to_fleetd(daemon: &Daemon, key: Option<ClusterKey>) -> Result {
+    let path = daemon.key_file.with_file_name(KEYRING_FILE);
+    let mut keyring: Keyring = load(&path).unwrap_or_default();
+    keyring.extend(retired(daemon).into_iter().chain(key.as_ref().map(entry)));
+    save(path, &keyring).await
+}
+
+pub async fn change(daemon: &Daemon, request: Request) -> Result {
+    let _changing = daemon.changing.lock().await;
+    let (path, old) = (daemon.key_file.clone(), read_keys(&daemon.key_file)?);
+    let new = apply(&old, request.step, request.key.map(|key| key.parse()).transpose()?)?;
+    if new.as_ref() == Some(&old) {
+        return Ok(());
+    }
+    let mut keyring = retired(daemon);
+    keyring.extend([entry(&old.own)]);
+    save(path.with_file_name(RETIRED_FILE), &keyring).await?;
+    let must_restart = new.as_ref().is_none_or(|new| new.takes_open != old.takes_open);
+    blocking(move || match new {
+        Some(keys) => replace_secret(&path, keys.render().as_bytes()).about(path.display()),
+        None => {
+            replace_secret(&path.with_extension("disabled"), old.render().as_bytes())
+                .about(path.display())?;
+            Ok(proa_boot::config_trial::write_file("/".as_ref(), &path.to_string_lossy(), None)?)
+        }
+    })
+    .await?;
+    if must_restart {
+        systemctl(&format!("--no-block try-restart netd.service {}", DAEMONS.join(" "))).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,31 @@
+//! `proad`: the machine API.
+//!
+//! It must work when nothing else does. Only the routes that concern the store, fleetd or the updater use them,
+//! and no invalid setting keeps it from starting.
+
+// The futures of the routes nest those of the gRPC client.
+#![recursion_limit = "256"]
+
+mod api;
+mod backups;
+mod checks;
+mod config;
+mod daemon;
+mod effective;
+mod exec;
+mod inventory;
+mod journal;
+mod keys;
+mod metrics;
+mod recovery;
+mod retire;
+mod serve;
+pub mod settings;
+mod status;
+mod system;
+mod updates;
+mod usage;
+mod view;
+mod volumes;
+
+pub use serve::run;

@@ -1,0 +1,55 @@
+//! The Prometheus metrics of the machine and of its daemons.
+
+use http::Method;
+use proa_admin_client::{About, Error, Result};
+use proa_metrics::set;
+use proa_net::web::ask::{Place, ask};
+use tokio::io::AsyncReadExt;
+
+use crate::{daemon::Daemon, status::status, system::probe};
+
+const DAEMONS: [&str; 4] = ["fleetd", "locksmithd", "netd", "update_engine"];
+
+pub async fn of_machine(daemon: &Daemon) -> String {
+    let status = status(daemon).await;
+    let ratio = |percent: u8| f64::from(percent) / 100.0;
+    set("proa_cpu_usage_ratio", "Share of CPU time in use.", ratio(status.usage.cpu_percent));
+    set(
+        "proa_memory_usage_ratio",
+        "Share of memory that is not available.",
+        ratio(status.usage.memory_percent),
+    );
+    set("proa_disk_usage_ratio", "Share of /var that is not available.", ratio(status.usage.disk_percent));
+    set("proa_uptime_seconds", "Time since the boot.", status.uptime_s as f64);
+    set("proa_problems", "Number of reasons why the machine is not healthy.", status.problems.len() as f64);
+    set(
+        "proa_store_has_quorum",
+        "Whether a linearizable read succeeds.",
+        u8::from(status.store.has_quorum).into(),
+    );
+    let newest = status.backups.last().map_or(0, |backup| backup.created_unix_s);
+    set("proa_backup_timestamp_seconds", "Time of the newest backup on this machine.", newest as f64);
+    proa_metrics::render()
+}
+
+pub async fn of_daemon(daemon: &Daemon, name: &str) -> Result<Vec<u8>> {
+    if name == "etcd" {
+        let config = &daemon.fleet()?.config;
+        let places = Place::of_members(&config.etcd_servers, config.etcd_tls.as_ref())?;
+        let place = places.first().filter(|_| daemon.has_member_data());
+        let place = place.ok_or_else(|| Error::new(404, "this machine is not a member of the store"))?;
+        return Ok(ask(place, Method::GET, "/metrics", "", String::new()).await.about(name)?.body.into());
+    }
+    if !DAEMONS.contains(&name) {
+        return Err(Error::new(
+            404,
+            format!("unknown daemon {name:?}: expected etcd, {}", DAEMONS.join(", ")),
+        ));
+    }
+    let mut text = Vec::new();
+    let read = async {
+        tokio::net::UnixStream::connect(proa_metrics::socket(name)).await?.read_to_end(&mut text).await
+    };
+    probe(read).await.about(format!("{name} is not running"))?;
+    Ok(text)
+}

@@ -1,0 +1,74 @@
+//! Removal of a machine from the cluster.
+
+use proa_admin_client::{About, Error, Result};
+use proa_admin_model::{inventory::PREFIX, status::NEEDS_REBOOT};
+use proa_boot::{config_trial::write_file, wipe};
+use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, MemberListRequest, MemberRemoveRequest, RangeRequest};
+use proa_etcd_client::{Client, prefix_range};
+use proa_fleet_model::registry::Key;
+use proa_fleet_model::txn::{Op, Txn};
+use proa_network_model::records;
+
+use crate::system::{blocking, machine_id, output, reboot};
+use crate::{config::private_file, daemon::Daemon, status};
+
+/// Removes a member, if it still exists.
+pub async fn remove_member(daemon: &Daemon, id: &str) -> Result {
+    let (client, id) = (daemon.client()?, u64::from_str_radix(id, 16).about("invalid member ID")?);
+    if client
+        .member_list(MemberListRequest { linearizable: true })
+        .await?
+        .members
+        .iter()
+        .any(|member| member.id == id)
+    {
+        client.member_remove(MemberRemoveRequest { id }).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a machine's records. Its fleet registration stays until its lease expires, because the lease is
+/// what keeps a partitioned machine's units from running twice.
+pub async fn forget(daemon: &Daemon, id: &str) -> Result {
+    let id = id.parse().about("invalid machine ID")?;
+    let registry = &daemon.fleet()?.registry;
+    if registry.get(&Key::Machine(id)).await?.is_some() {
+        return Err(Error::new(409, "the machine is still registered with fleet; power it off"));
+    }
+    let ops = [Key::Cordon(id), Key::Metadata(id)].map(|key| Op::Delete { key: key.to_string() }).into();
+    leave_network(&daemon.client()?, &id.to_string()).await?;
+    registry.commit(&Txn { guards: Vec::new(), ops }).await?;
+    daemon
+        .client()?
+        .delete_range(DeleteRangeRequest { key: format!("{PREFIX}{id}").into(), ..Default::default() })
+        .await?;
+    Ok(())
+}
+
+/// Removes a machine's tunnels and replicas from the service network at once, instead of when they expire.
+async fn leave_network(client: &Client, id: &str) -> Result {
+    let (key, range_end) = prefix_range(format!("{}endpoints/{id}/", records::PREFIX).as_bytes());
+    client.delete_range(DeleteRangeRequest { key, range_end, ..Default::default() }).await?;
+    let (key, range_end) = prefix_range(format!("{}subnets/", records::PREFIX).as_bytes());
+    for subnet in client.range(RangeRequest { key, range_end, ..Default::default() }).await?.kvs {
+        if serde_json::from_slice::<records::Machine>(&subnet.value).is_ok_and(|owner| owner.id == id) {
+            client.delete_range(DeleteRangeRequest { key: subnet.key, ..Default::default() }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reboots into `/init`, which erases the disk.
+pub async fn wipe(daemon: &Daemon, id: &str) -> Result {
+    if id != machine_id() {
+        return Err(Error::new(400, "the path must end with this machine's ID"));
+    }
+    let _changing = daemon.changing.lock().await;
+    let request = private_file(wipe::request().about("cannot find the boot disk")?);
+    // An older release in the other slot would ignore the request.
+    if status::update(daemon).await.state == NEEDS_REBOOT {
+        output(&["update_engine_client", "-reset_status"]).await?;
+    }
+    blocking(move || Ok(write_file("/".as_ref(), wipe::REQUEST_FILE, Some(&request))?)).await?;
+    reboot().await
+}

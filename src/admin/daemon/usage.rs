@@ -1,0 +1,66 @@
+//! CPU, memory and disk usage, and its recent history.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proa_admin_model::status::{SAMPLE_INTERVAL_S, Usage};
+
+use crate::daemon::Daemon;
+use crate::system::{lock, read};
+
+/// Fifteen minutes.
+const MAX_SAMPLES: usize = 90;
+
+#[derive(Default)]
+pub struct Sampler {
+    pub history: VecDeque<[u8; 3]>,
+    /// The idle and total CPU ticks at the last sample.
+    ticks: (u64, u64),
+}
+
+impl Sampler {
+    pub fn usage(&self) -> Usage {
+        let memory = read("/proc/meminfo");
+        let bytes = |name: &str| {
+            let kib = memory
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+            kib.unwrap_or(0u64) << 10
+        };
+        let disk = proa_base::disk::usage("/var".as_ref()).map(|it| (it.available_bytes, it.size_bytes));
+        let (available_bytes, disk_bytes) = disk.unwrap_or_default();
+        Usage {
+            cpu_percent: self.history.back().map_or(0, |sample| sample[0]),
+            memory_percent: used_percent(bytes("MemAvailable:"), bytes("MemTotal:")),
+            disk_percent: used_percent(available_bytes, disk_bytes),
+            memory_bytes: bytes("MemTotal:"),
+            disk_bytes,
+        }
+    }
+
+    fn sample(&mut self) {
+        // proc_stat(5): user, nice, system, idle, iowait, irq, softirq and steal.
+        let ticks: Vec<u64> =
+            read("/proc/stat").split_whitespace().skip(1).take(8).filter_map(|it| it.parse().ok()).collect();
+        let (idle, total): (u64, u64) = (ticks.iter().skip(3).take(2).sum(), ticks.iter().sum());
+        let cpu = used_percent(idle.saturating_sub(self.ticks.0), total.saturating_sub(self.ticks.1));
+        let usage = self.usage();
+        self.ticks = (idle, total);
+        self.history.push_back([cpu, usage.memory_percent, usage.disk_percent]);
+        if self.history.len() > MAX_SAMPLES {
+            self.history.pop_front();
+        }
+    }
+}
+
+fn used_percent(free: u64, total: u64) -> u8 {
+    (total.saturating_sub(free) * 100 / total.max(1)) as u8
+}
+
+pub async fn sample(daemon: Arc<Daemon>) {
+    loop {
+        lock(&daemon.sampler).sample();
+        tokio::time::sleep(Duration::from_secs(SAMPLE_INTERVAL_S)).await;
+    }
+}

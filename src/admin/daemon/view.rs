@@ -1,0 +1,77 @@
+//! Reads the cluster's state from the store.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use proa_admin_client::Result;
+use proa_admin_model::view::{Lock, Rollout, View};
+use proa_fleet_model::{
+    cluster::Cluster,
+    registry::{PREFIX, Revision},
+};
+use proa_update_engine::locksmith::{Store, config::Config};
+use tokio::sync::{OnceCell, Semaphore};
+
+use crate::system::{blocking, lock, probe};
+use crate::{daemon::Daemon, updates};
+
+/// The longest wait for a change. Locks and rollouts are not watched, so they are this fresh.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Each reader holds a copy of the registry in memory.
+static READERS: Semaphore = Semaphore::const_new(2);
+
+/// With the query `after=REVISION`, first waits until the registry changes.
+pub async fn read(daemon: &Daemon, query: Option<String>) -> Result<View> {
+    let registry = &daemon.fleet()?.registry;
+    if let Some(after) = query.and_then(|query| query.strip_prefix("after=")?.parse::<i64>().ok()) {
+        let mut changes = registry.watch(PREFIX, Revision(after.min(i64::MAX - 1)));
+        let _ = tokio::time::timeout(POLL_TIMEOUT, changes.next()).await;
+    }
+    let reader = READERS.acquire().await?;
+    let snapshot = registry.read(PREFIX).await?;
+    let mut view = blocking(move || {
+        let _reader = reader;
+        Ok(View::of(&Cluster::from_entries(snapshot.entries), snapshot.revision.0))
+    })
+    .await?;
+    // The updater has its own store settings, and may have none.
+    let (locks, rollouts) = tokio::join!(probe(add_locks(daemon, &mut view)), probe(rollouts(daemon)));
+    if let Err(error) = locks.and(rollouts.map(|rollouts| view.rollouts = rollouts)) {
+        tracing::debug!("cannot read the state of OS updates: {error}");
+    }
+    Ok(view)
+}
+
+async fn add_locks(daemon: &Daemon, view: &mut View) -> Result {
+    static STORE: OnceCell<Store> = OnceCell::const_new();
+    let store =
+        STORE.get_or_try_init(|| async { Result::Ok(Store::new(&Config::load(&[])?.endpoints)?) }).await?;
+    let groups: BTreeSet<String> =
+        lock(&daemon.inventory).iter().map(|machine| machine.lock_group.clone()).collect();
+    let records = store.records().await?;
+    for group in groups {
+        for holder in store.lock(&group).await?.semaphore.holders() {
+            let since_unix_s =
+                records.machines.get(holder).and_then(|record| Some(record.intent.as_ref()?.since_unix_s));
+            view.locks.push(Lock { group: group.clone(), holder: holder.clone(), since_unix_s });
+        }
+    }
+    view.blocked_versions =
+        records.suspects.into_iter().map(|suspect| (suspect.version, suspect.reason)).collect();
+    Ok(())
+}
+
+async fn rollouts(daemon: &Daemon) -> Result<Vec<Rollout>> {
+    let groups = updates::server(daemon).await?.groups().await?;
+    let rollouts = groups.as_array().into_iter().flatten().map(|group| {
+        let text = |pointer| Some(group.pointer(pointer)?.as_str()?.to_owned());
+        Rollout {
+            group: text("/name").unwrap_or_default(),
+            channel: text("/settings/channel").unwrap_or_default(),
+            version: text("/version").unwrap_or_default(),
+            is_paused: group["settings"]["paused"] == true,
+            halt: text("/rollout/halt/reason"),
+        }
+    });
+    Ok(rollouts.collect())
+}
