@@ -32,5 +32,6 @@ fn main(args: Vec<String>) -> ExitCode {
     };
     proa_base::log::start(config.log_level);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    start::serve_metrics(APPLET.name);
     start::daemon("fleetd", runtime, proa_fleet_daemon::run(config))
 }

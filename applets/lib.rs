@@ -3,6 +3,7 @@
 //! An applet parses, calls and prints; what is worth testing lives in the crates
 //! below it.
 
+mod context;
 mod coreos_setup_environment;
 mod docker;
 mod dockerd;
@@ -21,6 +22,8 @@ mod omahad;
 mod own;
 mod proa_install;
 mod proa_key;
+mod proactl;
+mod proad;
 mod protected;
 mod slotctl;
 mod start;
@@ -65,6 +68,8 @@ pub const APPLETS: &[&Applet] = &[
     &omahad::APPLET,
     &proa_install::APPLET,
     &proa_key::APPLET,
+    &proactl::APPLET,
+    &proad::APPLET,
     &slotctl::APPLET,
     &update_engine::APPLET,
     &update_engine_client::APPLET,

@@ -30,5 +30,6 @@ fn main(args: Vec<String>) -> ExitCode {
         Err(error) => return proa_base::cli::fail("locksmithd", &error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    start::serve_metrics(APPLET.name);
     start::daemon("locksmithd", runtime, locksmith::run(config))
 }

@@ -56,6 +56,7 @@ fn main(args: Vec<String>) -> ExitCode {
         Some(("run", rest)) => Config::load(rest).map(|config| {
             proa_base::log::start(config.fleet.log_level);
             let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+            start::serve_metrics(APPLET.name);
             start::daemon(APPLET.name, runtime, proa_network_daemon::run(config))
         }),
         Some(("dns", [])) => {

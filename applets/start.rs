@@ -20,6 +20,14 @@ pub fn prints_version(name: &str, args: &[String]) -> bool {
     is_version
 }
 
+/// Offers a daemon's metrics to the machine API, if systemd has started it on a machine.
+pub fn serve_metrics(name: &str) {
+    let is_system_service = proa_base::copied::is_machine() && std::os::unix::process::parent_id() == 1;
+    if is_system_service && let Err(error) = proa_metrics::serve(name) {
+        tracing::warn!("cannot serve metrics: {error}");
+    }
+}
+
 /// Runs a daemon until it ends.
 pub fn daemon<E: Error>(
     name: &str,

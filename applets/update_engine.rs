@@ -32,5 +32,6 @@ fn main(args: Vec<String>) -> ExitCode {
         Err(error) => return proa_base::cli::fail("update_engine", &error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    start::serve_metrics(APPLET.name);
     start::daemon("update_engine", runtime, proa_update_engine::run(config))
 }

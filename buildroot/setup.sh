@@ -68,6 +68,8 @@ if [ "${1:-}" = tests ]; then
         cgpt curl docker-registry etcd-client etcd-server file gdisk
         # an ACME server, and the load generator for HTTPS
         pebble wrk
+        # a browser for the dashboard
+        chromium chromium-driver fonts-inter
         # what checks the package
         lintian
         # what sees the system calls of a write

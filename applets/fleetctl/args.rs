@@ -16,8 +16,8 @@ use super::services::secrets::{Login, Logout, Secret};
 /// Run and manage services and units on the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
 pub struct Fleetctl {
-    /// URL of fleetd: unix:///PATH, http://HOST:PORT or https://HOST:PORT (default
-    /// unix:///var/run/fleet.sock)
+    /// URL of fleetd: unix:///PATH, or comma-separated http://HOST:PORT or https://HOST:PORT (default: the
+    /// current context's, or unix:///var/run/fleet.sock)
     #[argh(option)]
     pub endpoint: Option<String>,
     /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)

@@ -10,14 +10,19 @@ use super::args::Fleetctl;
 /// A warning about flags that have no effect.
 type Warning = Option<&'static str>;
 
-/// The endpoint that the arguments select; `None` for this machine's socket.
+/// The endpoints that the arguments select; none for this machine's socket.
 ///
 /// # Errors
 /// A malformed endpoint, an unreadable identity, or a certificate without its key.
-pub fn choose(args: &Fleetctl) -> Result<(Option<Endpoint>, Warning), Box<dyn Error>> {
-    let endpoint = args.endpoint.as_deref().map(str::parse::<Endpoint>).transpose()?;
+pub fn choose(args: &Fleetctl) -> Result<(Vec<Endpoint>, Warning), Box<dyn Error>> {
+    // A socket's path may contain a comma.
+    let urls = args
+        .endpoint
+        .iter()
+        .flat_map(|list| list.split(|letter| letter == ',' && !list.starts_with("unix:")));
+    let endpoints: Vec<Endpoint> = urls.map(str::parse).collect::<Result<_, _>>()?;
     let (tls, warning) = credentials(args, Pass::of_user(args.identity.clone())?)?;
-    Ok((endpoint.map(|endpoint| endpoint.opened_by(tls)), warning))
+    Ok((endpoints.into_iter().map(|endpoint| endpoint.opened_by(tls.clone())).collect(), warning))
 }
 
 /// `--identity` takes precedence over the certificate flags, and those over a default identity.

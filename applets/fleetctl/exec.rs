@@ -86,9 +86,7 @@ pub async fn run(remote: &Remote, args: &Exec) -> Result<u8, Error> {
     })?;
     // A terminal would corrupt redirected output, such as a database dump.
     let has_terminal = args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
-    let (sender, frames) = mpsc::channel(QUEUE_FRAMES);
-    let encode = |frame: Frame| io::Result::Ok(body::Frame::data(Bytes::from(frame.encode())));
-    let input = StreamBody::new(ReceiverStream::new(frames).map(encode));
+    let (sender, input) = input();
     let output = remote.stream(unit, "exec", CONTENT_TYPE, input).await?;
     let start = Start {
         command: [&args.program].into_iter().chain(&args.arguments).cloned().collect(),
@@ -98,11 +96,19 @@ pub async fn run(remote: &Remote, args: &Exec) -> Result<u8, Error> {
     session(start, sender, output).await.map_err(|error| Error::Output(format!("exec in {unit}: {error}")))
 }
 
-fn size() -> [u16; 2] {
+/// A request body, and the sender of its frames.
+pub fn input() -> (Sender<Frame>, proa_fleet_daemon::http::Body) {
+    let (sender, frames) = mpsc::channel(QUEUE_FRAMES);
+    let encode = |frame: Frame| io::Result::Ok(body::Frame::data(Bytes::from(frame.encode())));
+    (sender, StreamBody::new(ReceiverStream::new(frames).map(encode)).boxed_unsync())
+}
+
+pub fn size() -> [u16; 2] {
     terminal::size(io::stdin()).or_else(|| terminal::size(io::stdout())).unwrap_or(DEFAULT_SIZE)
 }
 
-async fn session(start: Start, sender: Sender<Frame>, output: Incoming) -> io::Result<u8> {
+/// Connects a command to the standard streams, and returns its exit status.
+pub async fn session(start: Start, sender: Sender<Frame>, output: Incoming) -> io::Result<u8> {
     let has_terminal = start.terminal.is_some();
     let (mut resized, mut terminated) =
         (signal(SignalKind::window_change())?, signal(SignalKind::terminate())?);

@@ -4,7 +4,7 @@ mod args;
 mod change;
 mod compose;
 mod endpoint;
-mod exec;
+pub(crate) mod exec;
 mod forward;
 mod machines;
 mod names;

@@ -48,16 +48,26 @@ pub enum Error {
 
 /// One fleetd.
 pub struct Remote {
-    endpoint: Endpoint,
+    endpoints: Vec<Endpoint>,
+    current: Cell<usize>,
     timeout: Duration,
     is_open: Cell<bool>,
 }
 
 impl Remote {
-    /// The fleetd at `endpoint`, or the one on this machine.
-    pub fn new(endpoint: Option<Endpoint>, timeout: Option<Duration>) -> Self {
-        let (endpoint, timeout) = (endpoint.unwrap_or_else(local), timeout.unwrap_or(DEFAULT_TIMEOUT));
-        Self { endpoint, timeout, is_open: Cell::new(false) }
+    /// The fleetd at any of `endpoints`, or else the one on this machine.
+    pub fn new(endpoints: Vec<Endpoint>, timeout: Option<Duration>) -> Self {
+        let endpoints = if endpoints.is_empty() { vec![local()] } else { endpoints };
+        Self {
+            endpoints,
+            current: Cell::new(0),
+            timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
+            is_open: Cell::new(false),
+        }
+    }
+
+    fn endpoint(&self) -> &Endpoint {
+        &self.endpoints[self.current.get()]
     }
 
     /// Whether an answer has said that no key closes the cluster.
@@ -184,7 +194,7 @@ impl Remote {
         let (path, headers) =
             (format!("{}/{resource}", unit_path(name)), [OWN_CLIENT, ("content-type", content_type)]);
         let response =
-            client::stream(&self.endpoint, Method::POST, &path, body, &headers, self.timeout).await?;
+            client::stream(self.endpoint(), Method::POST, &path, body, &headers, self.timeout).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }
@@ -239,7 +249,29 @@ impl Remote {
     ) -> Result<Response<Incoming>, Error> {
         // The timeout includes the upload, so each MiB of a stack's files extends it.
         let timeout = self.timeout * (1 + body.as_ref().map_or(0, |body| body.len() >> 20) as u32);
-        let answer = client::send(&self.endpoint, method, path, body, &[OWN_CLIENT], timeout).await?;
+        let (first, mut index) = (self.current.get(), self.current.get());
+        let answer = loop {
+            let result = client::send(
+                &self.endpoints[index],
+                method.clone(),
+                path,
+                body.clone(),
+                &[OWN_CLIENT],
+                timeout,
+            )
+            .await;
+            // A change is repeated only if it was never sent.
+            let may_repeat = match &result {
+                Err(client::Error::Connect { .. }) => true,
+                Err(_) => method == Method::GET,
+                Ok(answer) => method == Method::GET && answer.status().is_server_error(),
+            };
+            index = (index + 1) % self.endpoints.len();
+            if !may_repeat || index == first {
+                break result?;
+            }
+            self.current.set(index);
+        };
         self.is_open.set(self.is_open.get() || answer.headers().contains_key(OPEN));
         Ok(answer)
     }
@@ -247,7 +279,7 @@ impl Remote {
     async fn accept(&self, answer: Response<Incoming>) -> Result<Bytes, Error> {
         let status = answer.status();
         let is_plain = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "text/plain");
-        let body = client::read(&self.endpoint, answer, self.timeout).await?;
+        let body = client::read(self.endpoint(), answer, self.timeout).await?;
         if status.is_success() {
             return Ok(body);
         }
@@ -256,14 +288,14 @@ impl Remote {
             // The door of a closed cluster says what it wants before fleetd is asked.
             Err(_) if is_plain => {
                 let said = String::from_utf8_lossy(&body);
-                Err(Error::Refused { status, message: format!("{}: {}", self.endpoint, said.trim()) })
+                Err(Error::Refused { status, message: format!("{}: {}", self.endpoint(), said.trim()) })
             }
             Err(_) => Err(self.garbage(format!("status {status}"))),
         }
     }
 
     fn garbage(&self, text: String) -> Error {
-        Error::Garbage { endpoint: self.endpoint.clone(), text }
+        Error::Garbage { endpoint: self.endpoint().clone(), text }
     }
 }
 

@@ -16,6 +16,7 @@ use proa_update_server::client::{self, Endpoint};
 use serde_json::{Value, json};
 
 use crate::Applet;
+pub use release::read as read_release;
 use usage::usage;
 
 /// This applet's row.
@@ -102,6 +103,27 @@ impl Remote {
 
     async fn delete(&self, rest: &str) -> Result<Value, Error> {
         self.call(Method::DELETE, rest, None).await
+    }
+}
+
+impl Remote {
+    /// The cluster's own update server, at the `HOST:PORT` of a machine API.
+    pub fn of_cluster(address: &str, pass: Pass) -> Result<Self, Error> {
+        let endpoint = format!("https://{address}").parse::<Endpoint>()?.opened_by(pass.into());
+        Ok(Self { endpoint, app: proa_update_model::omaha::PROA_APP.to_owned() })
+    }
+
+    /// Uploads a release's payloads and adds it.
+    pub async fn add_release(&self, metadata: PathBuf, payloads: &[String]) -> Result<String, Error> {
+        let args = args::Release {
+            metadata: Some(metadata),
+            version: None,
+            codebase: None,
+            no_legend: false,
+            json: false,
+            words: Vec::new(),
+        };
+        release::add(self, &args, &words(payloads)).await
     }
 }
 
@@ -206,7 +228,7 @@ fn told(as_json: bool, value: &Value, text: impl FnOnce(&Value) -> String) -> St
     if as_json { format!("{}\n", printable(&value.to_string())) } else { text(value) }
 }
 
-async fn set_channel(remote: &Remote, channel: &str, version: &str) -> Result<String, Error> {
+pub async fn set_channel(remote: &Remote, channel: &str, version: &str) -> Result<String, Error> {
     // The plus of a build is the only character of a version that a path must not have.
     name(version)?;
     let path = format!("channels/{}", name(channel)?);

@@ -66,7 +66,7 @@ fn packages(
     files.iter().map(package).collect()
 }
 
-fn read(path: &Path) -> Result<(String, Release), Error> {
+pub fn read(path: &Path) -> Result<(String, Release), Error> {
     let bad = |text: String| Error::Metadata { path: path.to_owned(), text };
     let failed = |source| Error::File { path: path.to_owned(), source };
     if fs::metadata(path).map_err(failed)?.len() > ENVELOPE_BYTES_MAX as u64 {

@@ -30,6 +30,8 @@ pub fn start(applet: &Applet, words: Vec<String>) -> ExitCode {
         return (applet.main)(words);
     }
     if complete::is_asked(&words) && applet.name != "docker" {
+        // Completion has no place for an error.
+        let _ = crate::context::apply_quietly(applet.name, &words);
         return complete::answer(&(applet.usage)(), &words);
     }
     let words = match applet.name {
@@ -39,9 +41,15 @@ pub fn start(applet: &Applet, words: Vec<String>) -> ExitCode {
         "etcdctl" | "etcdutl" => Some(words),
         "docker" if words.len() > 1 => Some(words),
         "fleetctl" => cli::intercept(&(applet.usage)(), crate::fleetctl::separate_program(words)),
+        "proactl" => cli::intercept(&(applet.usage)(), crate::proactl::separate_program(words)),
         _ => cli::intercept(&(applet.usage)(), words),
     };
-    words.map_or(ExitCode::SUCCESS, applet.main)
+    let Some(words) = words else { return ExitCode::SUCCESS };
+    if let Err(error) = crate::context::apply(applet.name, &words) {
+        eprintln!("{}: {error}", applet.name);
+        return ExitCode::FAILURE;
+    }
+    (applet.main)(words)
 }
 
 /// What `proa` takes: its own words, and every command.

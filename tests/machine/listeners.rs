@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proa_admin_daemon::settings::PROGRAM as PROAD;
+use proa_admin_model::route::{Access, ROUTES};
 use proa_base::settings::Program;
 use proa_etcd_server::settings::PROGRAM as ETCD;
 use proa_fleet_daemon::config::PROGRAM as FLEET;
@@ -19,7 +21,8 @@ use proa_test_support::userland::Machine;
 
 /// Every setting that has a program listen, and the port with which the test has it do so where others
 /// reach it.
-const PORTS: [(&Program, &str, u16); 8] = [
+const PORTS: [(&Program, &str, u16); 9] = [
+    (&PROAD, "listen", proa_admin_model::PORT),
     (&ETCD, "listen-client-urls", 2379),
     (&ETCD, "listen-client-http-urls", 2383),
     (&ETCD, "listen-metrics-urls", 2381),
@@ -61,7 +64,7 @@ const FOR_ALL_USERS: [(&str, &str); 10] = [
 /// The words with which everything listens that can.
 fn words() -> String {
     let programs: BTreeMap<&str, &Program> =
-        [&ETCD, &FLEET, &UPDATE, &OMAHA].map(|one| (one.cmdline, one)).into();
+        [&PROAD, &ETCD, &FLEET, &UPDATE, &OMAHA].map(|one| (one.cmdline, one)).into();
     for (name, program) in &programs {
         for setting in program.settings.iter().filter(|setting| setting.name.contains("listen")) {
             let is_here = PORTS.iter().any(|(of, port, _)| of.cmdline == *name && *port == setting.name);
@@ -147,6 +150,7 @@ fn strangers_get_nothing_from_whoever_listens() {
         assert!(!output.status.success(), "every user may, by {socket}: {line}: {}", said(&output));
     }
     strangers_do_not_enter(&place, &machine);
+    every_route_of_the_machine_api_checks_the_role(&place, &machine, key.trim());
     assert_eq!(machine.ask("etcdctl get /proa/x"), "/proa/x\n1\n");
 }
 
@@ -185,4 +189,58 @@ fn a_virtual_machine_listens_nowhere_else() {
     let found = Found::on(|line| machine.run(line).0);
     assert!(found.tcp.contains(&2379) && found.unix.len() > 1, "{:?} {:?}", found.tcp, found.unix);
     found.check();
+}
+
+fn every_route_of_the_machine_api_checks_the_role(place: &Place, machine: &Machine, key: &str) {
+    machine.wait_for("printf secret-value | fleetctl secret set token");
+    let by = |role| {
+        // Only machines may act for somebody else.
+        let claim = ["--path-as-is", "-m", "30", "-H", "proa-on-behalf-of: operator:root"].map(str::to_owned);
+        [requests::certificate(&place.person("key", role, role, "1")), claim.into()].concat()
+    };
+    let [viewer, app, operator] = ["viewer", "app", "operator"].map(by);
+    let ask = |by: &[String], method, path: &str| {
+        requests::ask(
+            place,
+            2,
+            by,
+            method,
+            &format!("https://10.99.0.1:{}{path}", proa_admin_model::PORT),
+            None,
+        )
+    };
+    let mut readable = Vec::new();
+    for route in ROUTES {
+        let methods = if route.method == "*" {
+            vec!["GET", "PUT", "POST", "PATCH", "DELETE"]
+        } else {
+            vec![route.method]
+        };
+        let objects: &[&str] = if route.path.ends_with('/') {
+            &["%2Fvar%2Flib%2Fproa%2Fkey", "../key", "v1/secrets"]
+        } else {
+            &[""]
+        };
+        for (method, object) in
+            methods.iter().flat_map(|method| objects.iter().map(move |object| (*method, object)))
+        {
+            let path = format!("{}{object}", route.path);
+            assert!(ask(&app, method, &path).starts_with("403"), "an app may {method} {path}");
+            let response = ask(&viewer, method, &path);
+            assert!(!response.contains(key) && !response.contains("secret-value"), "{path}: {response}");
+            assert_eq!(
+                response.starts_with("403"),
+                route.access == Access::Operator || method != "GET",
+                "{method} {path}: {response}"
+            );
+            readable.extend(response.starts_with("200").then_some(path));
+        }
+    }
+    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /metrics /fleet/v1/secrets";
+    assert_eq!(readable.join(" "), expected);
+    assert!(ask(&operator, "GET", "/v1/files/%2Fvar%2Flib%2Fproa%2Fkey").contains(key));
+    // Not even while the other ports accept clients without a key.
+    machine.ask(&format!("echo {key},open >/var/lib/proa/key; systemctl restart proad"));
+    machine.wait_for("curl -s http://127.0.0.1:2387/v1/status | grep 'client certificate required'");
+    machine.ask(&format!("echo {key} >/var/lib/proa/key"));
 }

@@ -36,7 +36,10 @@ mount --rbind proc/sys proc/sys
 mount -o remount,bind,ro proc/sys
 
 # What /init does on a real machine.
-mount --bind "$dir/cmdline" proc/cmdline
+mkdir run/proa
+cp "$dir/cmdline" run/proa/loader-cmdline
+{ [ ! -e boot/cmdline.txt ] || tr '\n' ' ' <boot/cmdline.txt; cat "$dir/cmdline"; } >run/proa/cmdline
+mount --bind run/proa/cmdline proc/cmdline
 mkdir -p var/lib/proa var/root run/systemd/system
 cp "$dir/machine-id" var/lib/proa/machine-id
 cp "$dir/machine-id" etc/machine-id

@@ -1,0 +1,320 @@
+//! `proactl backup`, `restore`, `store` and `volume`.
+
+use std::path::PathBuf;
+
+use argh::{ArgsInfo, FromArgs};
+use proa_admin_client::volumes::{self, Consistency};
+use proa_admin_client::{Result, backup, observe, recovery};
+use proa_admin_model::{inventory::find, status::reachable};
+
+use super::consent;
+use super::output::{self, table};
+use super::target::{Scope, Target};
+
+/// Manage backups of the store.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "backup")]
+pub struct Backup {
+    #[argh(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand)]
+enum BackupCommand {
+    List(List),
+    Create(Create),
+    Save(Save),
+}
+
+/// List the snapshots on the machines.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "list")]
+struct List {
+    /// print JSON
+    #[argh(switch)]
+    json: bool,
+}
+
+/// Create a snapshot now, on each machine that keeps them.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "create")]
+struct Create {}
+
+/// Save a snapshot on this computer, for proactl restore.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "save")]
+struct Save {
+    /// also export all volumes; their services are stopped meanwhile
+    #[argh(switch)]
+    volumes: bool,
+    /// do not stop services; files that change during the copy may be inconsistent
+    #[argh(switch)]
+    live: bool,
+    /// snapshot from proactl backup list (default: a new one)
+    #[argh(option, arg_name = "name")]
+    name: Option<String>,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// new directory
+    #[argh(positional)]
+    directory: PathBuf,
+}
+
+/// Replace the store with a backup, and import the volumes of lost machines. Run it again to resume.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "restore")]
+pub struct Restore {
+    /// cluster key of the backup, if the machines have another one
+    #[argh(option, arg_name = "file")]
+    key_file: Option<PathBuf>,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// directory from proactl backup save, name from proactl backup list, or snapshot file
+    #[argh(positional)]
+    backup: String,
+    /// directories from proactl volume export
+    #[argh(positional)]
+    exports: Vec<String>,
+}
+
+/// Repair the store.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "store")]
+pub struct Store {
+    #[argh(subcommand)]
+    command: StoreCommand,
+}
+
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand)]
+enum StoreCommand {
+    Recover(Recover),
+    Rejoin(Rejoin),
+}
+
+/// Recover from quorum loss with the data of a surviving member. Run it again to resume.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "recover")]
+struct Recover {
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+/// Set a machine's store data aside, and make it join the other machines' store.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "rejoin")]
+struct Rejoin {
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+/// Copy the volumes of services. The services are stopped during a copy.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "volume")]
+pub struct Volume {
+    #[argh(subcommand)]
+    command: VolumeCommand,
+}
+
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand)]
+enum VolumeCommand {
+    Export(Export),
+    Import(Import),
+    Move(Move),
+}
+
+/// Save a service's volumes on this computer.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "export")]
+struct Export {
+    /// do not stop services; files that change during the copy may be inconsistent
+    #[argh(switch)]
+    live: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// service or volume
+    #[argh(positional)]
+    service: String,
+    /// new directory
+    #[argh(positional)]
+    directory: PathBuf,
+}
+
+/// Replace the data of volumes with an export. The current data is kept next to it.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "import")]
+struct Import {
+    /// move the volumes to this machine
+    #[argh(option, arg_name = "machine")]
+    to: Option<String>,
+    /// import only this service's volumes
+    #[argh(option, arg_name = "name")]
+    service: Option<String>,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// directory from proactl volume export or proactl backup save
+    #[argh(positional)]
+    directory: PathBuf,
+}
+
+/// Move a service to another machine with its volumes.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "move")]
+struct Move {
+    /// the new machine
+    #[argh(option, arg_name = "machine")]
+    to: String,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// service or volume
+    #[argh(positional)]
+    service: String,
+}
+
+fn consistency(live: bool) -> Consistency {
+    if live { Consistency::Live } else { Consistency::Stopped }
+}
+
+impl Backup {
+    pub async fn run(self, target: &Target) -> Result {
+        match self.command {
+            BackupCommand::List(list) => list.run(target).await,
+            BackupCommand::Create(Create {}) => backup::create(&target.cluster().await?).await.map(drop),
+            BackupCommand::Save(it) if it.live && !it.volumes => Err("--live requires --volumes".into()),
+            BackupCommand::Save(it) => {
+                let volumes = it.volumes.then(|| consistency(it.live));
+                backup::save(
+                    &target.cluster().await?,
+                    &it.directory,
+                    it.name.as_deref(),
+                    volumes,
+                    consent(false, it.yes),
+                )
+                .await
+            }
+        }
+    }
+}
+
+impl List {
+    async fn run(self, target: &Target) -> Result {
+        let (cluster, machines) = target.machines(Scope::AllByDefault).await?;
+        let reports = observe::reports(&cluster, machines).await;
+        reports.iter().filter_map(|report| report.error.as_ref()).for_each(output::warn);
+        if self.json {
+            return output::json(
+                &reachable(&reports)
+                    .map(|(it, status)| (&it.name, &status.backups))
+                    .collect::<std::collections::BTreeMap<_, _>>(),
+            );
+        }
+        let rows = reachable(&reports).flat_map(|(machine, status)| {
+            status.backups.iter().map(|it| {
+                let age =
+                    proa_admin_model::age((status.time_unix_ms / 1000).saturating_sub(it.created_unix_s));
+                [
+                    it.name.clone(),
+                    machine.name.clone(),
+                    age,
+                    it.revision.to_string(),
+                    format!("{} KiB", it.size_bytes.div_ceil(1024)),
+                ]
+            })
+        });
+        table(
+            ["NAME", "MACHINE", "AGE", "REVISION", "SIZE"],
+            rows.collect::<std::collections::BTreeSet<_>>(),
+        );
+        Ok(())
+    }
+}
+
+impl Restore {
+    pub async fn run(self, target: &Target) -> Result {
+        let sources = [vec![self.backup], self.exports].concat();
+        recovery::restore(
+            &target.cluster().await?,
+            &sources,
+            self.key_file.as_deref(),
+            consent(self.dry_run, self.yes),
+        )
+        .await
+    }
+}
+
+impl Store {
+    pub async fn run(self, target: &Target) -> Result {
+        match self.command {
+            StoreCommand::Recover(it) => {
+                recovery::recover(&target.cluster().await?, consent(it.dry_run, it.yes)).await
+            }
+            StoreCommand::Rejoin(it) => {
+                let (cluster, machines) = target.machines(Scope::One).await?;
+                recovery::rejoin(&cluster, &machines[0], consent(it.dry_run, it.yes)).await
+            }
+        }
+    }
+}
+
+impl Volume {
+    pub async fn run(self, target: &Target) -> Result {
+        let cluster = target.cluster().await?;
+        let machines = cluster.machines().await?;
+        match self.command {
+            VolumeCommand::Export(it) => {
+                volumes::export(
+                    &cluster,
+                    &it.service,
+                    &it.directory,
+                    consistency(it.live),
+                    consent(false, it.yes),
+                )
+                .await
+            }
+            VolumeCommand::Import(it) => {
+                let to = it.to.map(|name| find(&machines, &name)).transpose()?;
+                volumes::import(
+                    &cluster,
+                    &it.directory,
+                    it.service.as_deref(),
+                    to,
+                    consent(it.dry_run, it.yes),
+                )
+                .await
+            }
+            VolumeCommand::Move(it) => {
+                volumes::relocate(
+                    &cluster,
+                    &it.service,
+                    find(&machines, &it.to)?,
+                    consent(it.dry_run, it.yes),
+                )
+                .await
+            }
+        }
+    }
+}

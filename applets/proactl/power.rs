@@ -1,0 +1,77 @@
+//! `proactl reboot`, `poweroff` and `retire`.
+
+use argh::{ArgsInfo, FromArgs};
+use proa_admin_client::{Result, power};
+
+use super::target::{Scope, Target};
+use super::{consent, shutdown};
+
+/// Drain and reboot machines one at a time, and wait until each is healthy.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "reboot")]
+pub struct Reboot {
+    /// skip the drain and the checks that protect the cluster
+    #[argh(switch)]
+    force: bool,
+}
+
+/// Drain and power off machines.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "poweroff")]
+pub struct Poweroff {
+    /// skip the drain and the checks that protect the cluster
+    #[argh(switch)]
+    force: bool,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+/// Remove a machine from the cluster, erase its disk and power it off.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "retire")]
+pub struct Retire {
+    /// volume on the machine whose data may be destroyed
+    #[argh(option, arg_name = "volume")]
+    discard: Vec<String>,
+    /// skip the drain
+    #[argh(switch)]
+    force: bool,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+}
+
+impl Reboot {
+    pub async fn run(self, target: &Target) -> Result {
+        let (cluster, machines) = target.machines(Scope::Explicit).await?;
+        power::reboot(&cluster, &machines, shutdown(self.force)).await
+    }
+}
+
+impl Poweroff {
+    pub async fn run(self, target: &Target) -> Result {
+        let (cluster, machines) = target.machines(Scope::Explicit).await?;
+        power::power_off(&cluster, machines, shutdown(self.force), consent(self.dry_run, self.yes)).await
+    }
+}
+
+impl Retire {
+    pub async fn run(self, target: &Target) -> Result {
+        let (cluster, machines) = target.machines(Scope::One).await?;
+        power::retire(
+            &cluster,
+            &machines[0],
+            shutdown(self.force),
+            &self.discard,
+            consent(self.dry_run, self.yes),
+        )
+        .await
+    }
+}

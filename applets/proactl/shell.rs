@@ -1,0 +1,224 @@
+//! Logs, commands and files on machines.
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use argh::{ArgsInfo, FromArgs};
+use proa_admin_client::wire::{self, MODE_HEADER};
+use proa_admin_client::{About, Peer, Result, observe};
+use proa_admin_model::{inventory, logs::Query, route::Route, task::Task};
+use proa_base::percent::component;
+use proa_fleet_model::exec::{CONTENT_TYPE, Frame, Start};
+
+use super::output::{all_succeeded, exit_status, printer, run_on_all};
+use super::target::{Scope, Target};
+use crate::fleetctl::exec;
+
+/// Print the system or kernel log.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "logs")]
+pub struct Logs {
+    /// only this systemd unit, such as etcd
+    #[argh(option, short = 'u', arg_name = "unit")]
+    unit: Vec<String>,
+    /// only kernel messages
+    #[argh(switch, short = 'k')]
+    kernel: bool,
+    /// wait for new entries
+    #[argh(switch, short = 'f')]
+    follow: bool,
+    /// number of entries from each machine (default 100, or all with --since)
+    #[argh(option, short = 'n', arg_name = "count")]
+    lines: Option<u32>,
+    /// earliest time, such as "10 min ago" or "2027-01-31 12:00"
+    #[argh(option, arg_name = "time")]
+    since: Option<String>,
+    /// only the boot before the current one
+    #[argh(switch)]
+    previous_boot: bool,
+}
+
+/// Open a root shell on a machine.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "shell")]
+pub struct Shell {}
+
+/// Run a command as root. On one machine, this forwards standard input and the exit status.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "exec")]
+pub struct Exec {
+    /// allocate a terminal
+    #[argh(switch, short = 't')]
+    tty: bool,
+    /// program to run
+    #[argh(positional)]
+    program: String,
+    /// its arguments
+    #[argh(positional)]
+    arguments: Vec<String>,
+}
+
+/// Copy a file to or from machines.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "cp")]
+pub struct Cp {
+    /// local file, MACHINE:/PATH, or :/PATH on the selected machine
+    #[argh(positional)]
+    source: String,
+    /// local path, MACHINE:/PATH, or :/PATH on all selected machines
+    #[argh(positional)]
+    destination: String,
+}
+
+/// Inspect and free disk space.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "disk")]
+pub struct Disk {
+    #[argh(subcommand)]
+    command: DiskCommand,
+}
+
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand)]
+enum DiskCommand {
+    Usage(Usage),
+    Prune(Prune),
+}
+
+/// Show the largest directories and files in /var.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "usage")]
+struct Usage {}
+
+/// Remove untagged images and all but 32 MiB of logs. Volumes and containers are kept.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "prune")]
+struct Prune {}
+
+const DEFAULT_LINES: u32 = 100;
+
+impl Logs {
+    pub async fn run(self, target: &Target) -> Result {
+        let Self { unit: units, kernel, follow, lines, since, previous_boot } = self;
+        let (cluster, machines) = target.machines(Scope::AllByDefault).await?;
+        if follow && machines.len() > observe::CONCURRENCY {
+            return Err(format!(
+                "at most {} machines can be followed; select some, or set proad.log-forward",
+                observe::CONCURRENCY
+            )
+            .into());
+        }
+        let lines = lines.or(since.is_none().then_some(DEFAULT_LINES));
+        run_on_all(
+            &cluster,
+            &machines,
+            Route::Logs,
+            &Query { units, kernel, previous_boot, since, lines, follow },
+        )
+        .await
+    }
+}
+
+impl Disk {
+    pub async fn run(self, target: &Target) -> Result {
+        let (scope, task) = match self.command {
+            DiskCommand::Usage(Usage {}) => (Scope::AllByDefault, Task::DiskUsage),
+            DiskCommand::Prune(Prune {}) => (Scope::Explicit, Task::Prune),
+        };
+        let (cluster, machines) = target.machines(scope).await?;
+        run_on_all(&cluster, &machines, Route::Task, &task).await
+    }
+}
+
+async fn open(peer: Peer<'_>) -> Result<(tokio::sync::mpsc::Sender<Frame>, hyper::body::Incoming)> {
+    let (sender, body) = exec::input();
+    Ok((
+        sender,
+        peer.send(peer.request(Route::Exec, "").header("content-type", CONTENT_TYPE), body)
+            .await?
+            .into_body(),
+    ))
+}
+
+impl Shell {
+    pub async fn run(self, target: &Target) -> Result<u8> {
+        let shell = Exec {
+            tty: io::stdin().is_terminal(),
+            program: "bash".into(),
+            arguments: vec!["--login".into()],
+        };
+        shell.run_in(target, Scope::One).await
+    }
+}
+
+impl Exec {
+    pub async fn run(self, target: &Target) -> Result<u8> {
+        let scope = if self.tty { Scope::One } else { Scope::Explicit };
+        self.run_in(target, scope).await
+    }
+
+    async fn run_in(self, target: &Target, scope: Scope) -> Result<u8> {
+        let (cluster, machines) = target.machines(scope).await?;
+        let start = Start {
+            command: [vec![self.program], self.arguments].concat(),
+            user: None,
+            terminal: self.tty.then(exec::size),
+        };
+        if let [machine] = &machines[..] {
+            let (sender, output) = open(cluster.on(machine)).await?;
+            return exec::session(start, sender, output).await.about(&machine.name);
+        }
+        let runs = machines.iter().map(|machine| async {
+            let (sender, output) = open(cluster.on(machine)).await?;
+            sender.send(Frame::Start(start.clone())).await?;
+            sender.send(Frame::Stdin(Vec::new())).await?;
+            exit_status(machine, cluster.on(machine).lines(output, printer(machine, &machines)).await?)
+        });
+        all_succeeded(observe::gather(runs.collect()).await).map(|()| 0)
+    }
+}
+
+/// The machine and path of a remote file.
+fn remote(word: &str) -> Option<(&str, &str)> {
+    let (machine, path) = word.split_at(word.find(":/")?);
+    (!machine.contains('/')).then_some((machine, &path[1..]))
+}
+
+impl Cp {
+    pub async fn run(self, target: &Target) -> Result {
+        let (name, path, scope) = match (remote(&self.source), remote(&self.destination)) {
+            (Some((name, path)), None) => (name, path, Scope::One),
+            (None, Some((name, path))) => (name, path, Scope::Explicit),
+            _ => return Err("expected one local path and one MACHINE:/PATH".into()),
+        };
+        let (cluster, machines) = if name.is_empty() {
+            target.machines(scope).await?
+        } else {
+            let cluster = target.cluster().await?;
+            let machine = inventory::find(&cluster.machines().await?, name)?.clone();
+            (cluster, vec![machine])
+        };
+        let file_name = Path::new(&self.source).file_name().unwrap_or_default();
+        if scope == Scope::One {
+            let response = cluster.on(&machines[0]).open(Route::ReadFile, &component(path)).await?;
+            let mode = response
+                .headers()
+                .get(MODE_HEADER)
+                .and_then(|mode| mode.to_str().ok()?.parse().ok())
+                .unwrap_or(0o600);
+            let local = PathBuf::from(&self.destination);
+            let local = if local.is_dir() { local.join(file_name) } else { local };
+            return wire::save(response.into_body(), &local, mode & 0o755).await.map(drop);
+        }
+        let path = component(&if path.ends_with('/') {
+            format!("{path}{}", file_name.display())
+        } else {
+            path.to_owned()
+        });
+        let uploads = machines.iter().map(|machine| async {
+            let (peer, (body, mode)) = (cluster.on(machine), wire::open(self.source.as_ref()).await?);
+            peer.send(peer.request(Route::WriteFile, &path).header(MODE_HEADER, mode), body).await.map(drop)
+        });
+        all_succeeded(observe::gather(uploads.collect()).await)
+    }
+}

@@ -1,0 +1,35 @@
+//! `proad`: the machine API.
+
+use std::process::ExitCode;
+
+use proa_admin_daemon::settings::{self, PROGRAM};
+use proa_base::{cli, usage::Usage};
+
+use crate::{Applet, init::KNOWN};
+
+/// This applet's row.
+pub const APPLET: Applet = Applet { name: "proad", link: "/usr/bin/proad", main, usage };
+
+fn usage() -> Usage {
+    let about = "Serve the machine API for proactl, back up the store and forward logs.";
+    PROGRAM.usage(APPLET.name, about).with_examples(&["proad --backup-interval 1h"])
+}
+
+fn main(args: Vec<String>) -> ExitCode {
+    proa_base::log::start("info");
+    let run = || -> proa_admin_client::Result {
+        let settings = settings::load(&args)?;
+        if !proa_base::copied::is_machine() {
+            return Err("this daemon runs only on a Proa machine; use proactl on your computer".into());
+        }
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        let result = runtime.block_on(proa_admin_daemon::run(settings, &KNOWN));
+        // A thread may be blocked on a hung disk.
+        runtime.shutdown_background();
+        result
+    };
+    run().map_or_else(
+        |error| cli::fail(APPLET.name, &std::io::Error::other(error.message)),
+        |()| ExitCode::SUCCESS,
+    )
+}
