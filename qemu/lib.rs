@@ -6,6 +6,7 @@
 
 pub mod accel;
 pub mod cluster;
+pub mod dashboard;
 pub mod disk;
 pub mod error;
 pub mod fleet;

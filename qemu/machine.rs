@@ -41,6 +41,8 @@ pub const FLEET_PORT: u16 = 2378;
 
 /// The port in the guest for what a unit serves.
 pub const UNIT_PORT: u16 = 8080;
+/// The port of the machine API.
+const API_PORT: u16 = 2387;
 
 /// Where a machine looks for its cluster's key.
 const KEY_CREDENTIAL: &str = "opt/io.systemd.credentials/proa.key";
@@ -95,6 +97,7 @@ pub struct Machine {
     etcd_port: u16,
     fleet_port: u16,
     unit_port: u16,
+    api_port: u16,
     disk_server: Option<PathBuf>,
     memory_mib: u32,
     key: Option<PathBuf>,
@@ -107,11 +110,21 @@ impl Machine {
     /// # Errors
     /// [`Error::Io`] when the disk cannot be copied or no port is free.
     pub fn new(plan: Plan, hub: Arc<Hub>) -> Result<Self, Error> {
-        let ports = port::free_ports(3)?;
-        let (etcd_port, fleet_port, unit_port) = (ports[0], ports[1], ports[2]);
+        let ports = port::free_ports(4)?;
+        let (etcd_port, fleet_port, unit_port, api_port) = (ports[0], ports[1], ports[2], ports[3]);
         let (disk_server, memory_mib, key, qemu) = (None, MEMORY_MIB, None, None);
-        let machine =
-            Self { plan, hub, etcd_port, fleet_port, unit_port, disk_server, memory_mib, key, qemu };
+        let machine = Self {
+            plan,
+            hub,
+            etcd_port,
+            fleet_port,
+            unit_port,
+            api_port,
+            disk_server,
+            memory_mib,
+            key,
+            qemu,
+        };
         disk::copy(&machine.plan.image.disk(), &machine.disk(), DISK_BYTES)?;
         Ok(machine)
     }
@@ -162,6 +175,11 @@ impl Machine {
         self.unit_port
     }
 
+    /// The `HOST:PORT` of its machine API on this host.
+    pub fn api_endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.api_port)
+    }
+
     /// `http://127.0.0.1:PORT` of the guest's etcd.
     pub fn etcd_endpoint(&self) -> String {
         format!("http://127.0.0.1:{}", self.etcd_port)
@@ -190,7 +208,12 @@ impl Machine {
             Outside::Host => "off",
         };
         let mut user = format!("user,id=outside,restrict={restrict}");
-        let doors = [(self.etcd_port, ETCD_PORT), (self.fleet_port, FLEET_PORT), (self.unit_port, UNIT_PORT)];
+        let doors = [
+            (self.etcd_port, ETCD_PORT),
+            (self.fleet_port, FLEET_PORT),
+            (self.unit_port, UNIT_PORT),
+            (self.api_port, API_PORT),
+        ];
         for (here, there) in doors {
             user.push_str(&format!(",hostfwd=tcp:127.0.0.1:{here}-:{there}"));
         }

@@ -2,7 +2,9 @@
 
 use crate::{place, prompt, signals};
 use proa_qemu::{
-    Accel, Cluster, Fleet, Image, Outside, disk, fleet,
+    Accel, Cluster, Fleet, Image, Outside,
+    dashboard::Dashboard,
+    disk, fleet,
     machine::{CONTAINERS_MEMORY_MIB, UNIT_PORT},
     page, registry,
     router::{FLOATING_IP, Router},
@@ -140,6 +142,8 @@ fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stoppe
         }
         println!("\n{problem}; the cluster keeps running so that you can inspect it");
     }
+    let dashboard = Dashboard::start(&wanted.proa, cluster, dir)?;
+    println!("\nDashboard: {}", dashboard.url);
     if wanted.once { Ok(()) } else { stay(wanted, cluster, &fleet, dir, port) }
 }
 
@@ -259,8 +263,6 @@ fn look_again(cluster: &mut Cluster) -> Result<(), Stopped> {
 
 /// Hands the cluster to the user.
 fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path, port: u16) -> Result<(), Stopped> {
-    let endpoint = &fleet.endpoint;
-    let etcd: Vec<_> = cluster.machines.iter().map(|machine| machine.etcd_endpoint()).collect();
     let proa = place::as_typed(&wanted.proa);
     println!("\nPort 8080 of the cluster is available at http://127.0.0.1:{port}/");
     println!("To see a failover, kill a machine:");
@@ -272,11 +274,10 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path, port: u16
         println!("  kill -9 {}  # {}, {address}", machine.pid().unwrap_or_default(), machine.name());
     }
     println!("\nThe cluster is running. To use it from another terminal, run in this directory:");
-    let identity = dir.join("you.key").display().to_string();
-    println!("  export PROA_IDENTITY={identity}");
-    println!("  {} fleetctl --endpoint={endpoint} list-units", proa.display());
-    println!("  {} fleetctl --endpoint={endpoint} list-services", proa.display());
-    println!("  {} etcdctl --endpoints={} member list", proa.display(), etcd.join(","));
+    println!("  export PROA_CONFIG_DIR={}", dir.display());
+    for command in ["proactl status", "fleetctl list-services", "etcdctl member list"] {
+        println!("  {} {command}", proa.display());
+    }
     if !prompt::has_terminal() {
         println!("Press Ctrl-C to stop the cluster.");
         let _ = std::io::stdout().flush();
@@ -289,13 +290,20 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path, port: u16
     );
     let proa = fs::canonicalize(&wanted.proa)?;
     let environment = [
-        ("PROA_IDENTITY", identity),
+        ("PROA_CONFIG_DIR", dir.display().to_string()),
         ("PROA_DEMO", std::path::absolute(place::demo())?.display().to_string()),
         ("PROA_KEY_FILE", dir.join("key").display().to_string()),
-        ("FLEETCTL_ENDPOINT", endpoint.clone()),
-        ("ETCDCTL_ENDPOINTS", etcd.join(",")),
-        ("LOCKSMITHCTL_ENDPOINT", etcd.join(",")),
     ];
+    // These would take precedence over the demo's context, and might lead to a real cluster.
+    let inherited = [
+        "PROA_CONTEXT",
+        "PROA_IDENTITY",
+        "FLEETCTL_ENDPOINT",
+        "ETCDCTL_ENDPOINTS",
+        "LOCKSMITHCTL_ENDPOINT",
+        "OMAHACTL_ENDPOINT",
+    ];
+    let environment = [&environment[..], &inherited.map(|name| (name, String::new()))].concat();
     Ok(prompt::run(&proa, &environment, dir)?)
 }
 
