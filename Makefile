@@ -15,6 +15,8 @@
 #   make units UNITS=DIR   run the unit files in DIR, with placeholder container images
 #   make stacks STACKS=DIR compare the Compose projects in DIR with docker-compose, and deploy them
 #   make updates           test good and bad updates, and power failures, in virtual machines
+#   make operations        test all of proactl's tasks on virtual machines
+#   make screenshots       regenerate the pictures of the dashboard
 #   make release           build and sign update payloads; publish them if OMAHA_SERVER is set
 #   make delta OLD=binary  print the size of a delta update from another binary
 #   make check             check formatting, lints and API documentation
@@ -38,12 +40,13 @@ release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 # Tests with three machines or with deadlines. The others boot one machine each and run in pairs.
 needs_both_cpus = ingress::qemu:: degraded:: listeners::
+mostly_waiting = operations::
 
 # Each source has a seed of its own: a run says of it what the one before said,
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units stacks updates quick test suite prove bench bench-store bench-services bench-network load profile clean
+.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations screenshots quick test suite prove bench bench-store bench-services bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -71,7 +74,7 @@ demo-images: tools
 
 slow: setup rocksdb kernel
 
-differential clients cluster units stacks updates prove bench bench-store bench-services bench-network profile: setup
+differential clients cluster units stacks updates operations screenshots prove bench bench-store bench-services bench-network profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
@@ -104,6 +107,7 @@ run: tools
 
 check: slow
 	cargo fmt --all --check
+	tests/dashboard/check.sh
 	$(cargo) clippy --workspace --all-targets --locked -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(cargo) doc --workspace --no-deps --locked
 
@@ -128,7 +132,7 @@ differential: build
 # Clients of etcd as their users get them.
 clients: build
 	@echo "== running clients of etcd"
-	PROA_BIN=$(abspath $(release)/proa) tests/clients/run.sh proa
+	PROA_CONFIG_DIR=/nonexistent PROA_BIN=$(abspath $(release)/proa) tests/clients/run.sh proa
 
 # A cluster on one thread, in virtual time: one seed after another for 90 seconds.
 simulation: slow
@@ -140,7 +144,8 @@ cluster: image
 	PROA_KERNEL=debian buildroot/image.sh $(release)/proa
 	$(release)/proa-qemu cluster --image build/first --machines 1 --proa $(release)/proa --once
 	$(machine_test) $(needs_both_cpus)
-	$(release_test) --test machine -- --test-threads=2 $(addprefix --skip ,$(needs_both_cpus))
+	$(release_test) --test machine -- --test-threads=4 $(mostly_waiting)
+	$(release_test) --test machine -- --test-threads=2 $(addprefix --skip ,$(needs_both_cpus) $(mostly_waiting))
 
 # Unit files as people wrote them for CoreOS: those in UNITS, else those of tests/units.
 units: image
@@ -154,6 +159,12 @@ stacks: image
 # Updates of one machine and of three, good and bad ones, and with power cuts.
 updates: image
 	$(machine_test) --include-ignored update_machines:: update_cluster:: update_power::
+
+operations: image
+	$(machine_test) --ignored operations::
+
+screenshots: image
+	PROA_SCREENSHOTS=$(abspath docs/images) $(machine_test) operations::dashboard::
 
 test: slow
 	@tests/suite.sh $(MAKE) --no-print-directory suite

@@ -20,6 +20,7 @@ mod keys;
 mod listeners;
 mod manual_typed;
 mod networks;
+mod operations;
 mod protection;
 mod release_typed;
 mod replicas;

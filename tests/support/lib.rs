@@ -8,6 +8,7 @@
     reason = "only the tests of this workspace use these items"
 )]
 
+pub mod browser;
 pub mod churn;
 pub mod compose;
 pub mod console;
@@ -23,6 +24,7 @@ pub mod machines;
 pub mod message_bus;
 pub mod namespaces;
 pub mod omahad;
+pub mod operator;
 pub mod own_update;
 pub mod page;
 pub mod pki;

@@ -14,7 +14,7 @@ pub fn alone(body: impl FnOnce()) {
     }
 }
 
-pub(crate) fn run(line: &str) {
+pub fn run(line: &str) {
     let status = Command::new("sh").args(["-ec", line]).status().unwrap();
     assert!(status.success(), "{line}");
 }

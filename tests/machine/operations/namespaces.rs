@@ -1,0 +1,157 @@
+//! The operator's tasks on machines in namespaces.
+
+use std::net::TcpListener;
+
+use proa_qemu::registry;
+use proa_test_support::namespaces::{GATEWAY, run};
+use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
+use proa_test_support::userland::{Machine, has_wireguard};
+use proa_test_support::{operator::Operator, place::Place};
+
+use super::{DATA, READ_DATA, deploy, doctor, recovery, tasks, wait_until_healthy};
+
+const LAN: &str = "etcd.discovery=lan://test?size=3";
+
+pub struct Site {
+    pub machines: Vec<Machine>,
+    pub operator: Operator,
+    parameters: String,
+    pub place: Place,
+}
+
+impl Site {
+    fn new() -> Option<Self> {
+        let place = (has_image() && as_root_in_namespaces()).then(|| Place::new(6))?;
+        let listener = TcpListener::bind((GATEWAY, 0)).unwrap();
+        registry::serve(&listener, &image_dir().join("demo-images")).unwrap();
+        let encryption = if has_wireguard() { "" } else { "network.encryption=off" };
+        let parameters = format!("proa.network=10.99.0.0/24 fleet.agent-ttl=15s {encryption}");
+        let parameters = registry::with_mirror(&parameters, listener.local_addr().unwrap());
+        Some(Self { machines: Vec::new(), operator: Operator::new(&place.path("home")), parameters, place })
+    }
+
+    /// Three machines with a key and without `fleet.listen`. The third is not an endpoint.
+    pub fn authenticated() -> Option<Self> {
+        let mut site = Self::new()?;
+        site.operator.run("proa-key generate >key.txt");
+        site.boot(1, LAN, "--key-file key.txt");
+        wait_until_healthy(&site.operator, 3);
+        Some(site)
+    }
+
+    /// Replaces all machines with three new ones. `#` in a parameter is the machine's number.
+    fn boot(&mut self, first: usize, parameters: &str, flags: &str) {
+        self.machines.drain(..).for_each(|mut machine| machine.power_cut());
+        let key = std::fs::read_to_string(self.operator.home.join("key.txt")).ok();
+        for number in first..first + 3 {
+            // It has no slots here, and doctor would report its crash loop.
+            let units = self.place.path(&format!("machine{number}/files/etc/systemd/system"));
+            run(&format!("mkdir -p '{0}'; ln -s /dev/null '{0}/update-engine.service'", units.display()));
+            let words = format!("{} {}", self.parameters, parameters.replace('#', &number.to_string()));
+            self.machines.push(Machine::start(
+                &self.place.network,
+                number,
+                &self.place.path(""),
+                &words,
+                key.as_deref(),
+            ));
+        }
+        self.operator.names = (first..first + 3).map(|number| format!("proa-{number:08x}")).collect();
+        self.operator.run(&format!(
+            "proactl context add test --endpoints 10.99.0.{first},10.99.0.{} {flags}",
+            first + 1
+        ));
+    }
+}
+
+#[test]
+fn everyday_tasks_need_no_console() {
+    let Some(mut site) = Site::authenticated() else { return };
+    let operator = &site.operator;
+    operator.expect("proactl discover", "proa-00000003  10.99.0.3  test");
+    tasks::use_clients_without_flags(operator);
+    tasks::admit_and_revoke_a_viewer(operator);
+    tasks::use_shell_files_and_logs(operator);
+    tasks::survive_a_bad_setting(operator);
+    tasks::change_settings(operator);
+    tasks::forward_logs(operator, &TcpListener::bind((GATEWAY, 0)).unwrap(), GATEWAY);
+    deploy(operator);
+    tasks::write_support_archive(operator);
+    let metrics = [
+        ("", "proa_problems"),
+        ("/etcd", "etcd_server_has_leader"),
+        ("/fleetd", "fleet_agent_units"),
+        ("/netd", "netd_peers"),
+    ];
+    tasks::scrape_metrics(operator, &metrics);
+
+    operator.run("proactl config set -m $M1 --yes proad.backup-interval=1s proad.backup-keep=2");
+    operator.wait_for("echo kept=$(proactl backup list -m $M1 | grep -c KiB) first=$(proactl backup list -m $M1 | grep -c -- '-1 ')", &["kept=2 first=0"]);
+    operator.run("proactl config unset -m $M1 --yes proad.backup-interval; proactl backup create");
+    doctor::finds_common_faults(operator);
+    run(&format!("mount -o remount,size=1500m '{}'", site.place.path("machine2/disk").display()));
+    doctor::finds(operator, &[super::qemu::FULL_DISK]);
+
+    site.machines[0].power_cut();
+    operator.wait_for("etcdctl put greeting again", &["OK"]);
+    operator
+        .run("fleetctl list-machines; locksmithctl status; omahactl group list; proactl exec -m $M3 true");
+    operator.expect_error("proactl poweroff -m $M3 --yes", "lose its quorum");
+    operator.expect("proactl retire -m $M1 --yes", "NOT erased");
+    operator.expect(
+        "echo members=$(etcdctl member list | wc -l) machines=$(proactl status | grep -c ^proa-)",
+        "members=2 machines=2",
+    );
+}
+
+#[test]
+fn services_survive_a_new_key_and_the_loss_of_all_disks() {
+    let Some(mut site) = Site::authenticated() else { return };
+    deploy(&site.operator);
+    tasks::move_and_import_a_volume(&site.operator);
+    site.operator
+        .run("fleetctl drain 00000003; proactl backup save --volumes --yes monday; cp key.txt monday.txt");
+    site.operator.wait_for(READ_DATA, &DATA);
+    recovery::rotate_key_under_load(&site.operator, &["1/3", "2/3"]);
+
+    site.machines[2].power_cut();
+    site.operator.wait_for("etcdctl put greeting hi", &["OK"]);
+    recovery::rotate_key_under_load(&site.operator, &[]);
+    site.machines[2].boot(&site.place.network);
+    site.machines[2].wait_for("systemctl is-active proad");
+    site.operator.expect("proactl status -m $M3", "unreachable");
+    site.operator.run("proactl key readmit --yes --key-file key.txt 10.99.0.3");
+    wait_until_healthy(&site.operator, 3);
+
+    site.boot(4, LAN, "--key-file key.txt");
+    wait_until_healthy(&site.operator, 3);
+    site.operator.expect_error("proactl restore --yes monday", "pass it with --key-file");
+    site.operator.kill_at("proactl restore --yes --key-file monday.txt monday", "connected to the new store");
+    site.operator.run("proactl restore --yes --key-file monday.txt monday");
+    site.operator.wait_for(READ_DATA, &DATA);
+    site.operator.wait_for("curl -sm 2 http://10.99.0.5:8080/hosts", &["localhost"]);
+    site.operator.run("proactl backup create");
+    doctor::reports_nothing(&site.operator);
+}
+
+#[test]
+fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
+    let Some(mut site) = Site::new() else { return };
+    let parameters = "fleet.listen=0.0.0.0:49153 etcd.name=m# etcd.listen-peer-urls=http://0.0.0.0:2380 \
+        etcd.listen-client-urls=http://0.0.0.0:2379 etcd.advertise-client-urls=http://10.99.0.#:2379 \
+        etcd.initial-advertise-peer-urls=http://10.99.0.#:2380 \
+        etcd.initial-cluster=m1=http://10.99.0.1:2380,m2=http://10.99.0.2:2380,m3=http://10.99.0.3:2380";
+    site.boot(1, parameters, "");
+    site.machines[0].wait_for("proactl status | grep healthy");
+    site.operator.expect_error("exec 3<>/dev/tcp/10.99.0.1/2387", "Connection refused");
+    recovery::enable_authentication(&site.operator);
+    recovery::restore_in_place(&site.operator);
+    recovery::recover_quorum(&site.operator, || site.machines[1..].iter_mut().for_each(Machine::power_cut));
+
+    site.machines[1].boot(&site.place.network);
+    site.operator.wait_for("proactl status -m $M2", &["10.99.0.2"]);
+    site.operator
+        .expect("proactl store rejoin -m $M2 --yes; proactl exec -m $M2 etcdctl get marker", "marker\nagain");
+    wait_until_healthy(&site.operator, 2);
+    recovery::disable_authentication(&site.operator);
+}
