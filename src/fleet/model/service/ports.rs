@@ -13,10 +13,10 @@ use super::spec::Stack;
 /// Ports that the cluster chooses from: Swarm's range, below the kernel's ephemeral ports.
 const DYNAMIC: RangeInclusive<u16> = 30_000..=32_767;
 
-/// The default ports of the store, fleetd, netd and podman's resolver. Forwarding them would break the cluster.
+/// The default ports of the store, fleetd, netd, proad and podman's resolver. Forwarding them would break the cluster.
 fn is_reserved(port: &PublishedPort) -> bool {
     match port.protocol {
-        Protocol::Tcp => matches!(port.published, 2379 | 2380 | 2386 | 4001 | 20053 | 49153),
+        Protocol::Tcp => matches!(port.published, 2379 | 2380 | 2386..=2388 | 4001 | 20053 | 49153),
         Protocol::Udp => matches!(port.published, 2382..=2386 | 20053),
     }
 }

@@ -38,6 +38,7 @@ fn a_refused_stack_changes_nothing() {
     let cases = [
         (publishing(80),                                                "port 80 is already published by t-web"),
         (publishing(2379),                                              "port 2379 is used by the machines"),
+        (publishing(2387),                                              "port 2387 is used by the machines"),
         (web("a", 2001).1,                                              "at most 2000 are allowed"),
         (Definition { replicas: Some(2), ..database("db").1 },          "it writes to the volume s_data"),
         (service("a", 1, |it| it.secrets = [named("token")].into()),    "the secret token does not exist"),
