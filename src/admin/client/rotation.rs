@@ -52,7 +52,7 @@ pub(crate) fn check(reports: &[Report]) -> Result {
     if reachable(reports).any(|(_, status)| status.keys.is_empty()) {
         return Err("the cluster has no key; run proactl auth enable".into());
     }
-    if let Some(machine) = unreachable(reports).find(|machine| machine.port == 0) {
+    if let Some(machine) = unreachable(reports).find(|machine| !machine.has_api()) {
         return Err(
             format!("{} runs a release without the machine API; update it first", machine.name).into()
         );

@@ -32,9 +32,14 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Whether it has registered an API. If not, it is alive, but runs an older release or is still booting.
+    pub fn has_api(&self) -> bool {
+        self.port != 0
+    }
+
     /// The `HOST:PORT` of its API.
     pub fn endpoint(&self) -> String {
-        let port = if self.port == 0 { crate::PORT } else { self.port };
+        let port = if self.has_api() { self.port } else { crate::PORT };
         if self.address.contains(':') {
             format!("[{}]:{port}", self.address)
         } else {
@@ -98,7 +103,7 @@ pub fn find<'a>(all: &'a [Machine], name: &str) -> Result<&'a Machine, String> {
 /// The machines that keep backups and update packages: all members, and others if there are few members.
 pub fn replicas(all: &[Machine]) -> Vec<&Machine> {
     let (mut chosen, others): (Vec<_>, Vec<_>) =
-        all.iter().filter(|it| it.port != 0).partition(|it| it.member.is_some());
+        all.iter().filter(|it| it.has_api()).partition(|it| it.member.is_some());
     chosen.extend(others.into_iter().take(COPIES.saturating_sub(chosen.len())));
     chosen
 }

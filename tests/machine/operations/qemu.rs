@@ -1,10 +1,11 @@
 //! The operator's tasks on three virtual machines without a console login.
 
 use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 
 use proa_qemu::machine::CONTAINERS_MEMORY_MIB;
 use proa_qemu::{Accel, Cluster, Image, Machine, Outside, registry};
-use proa_test_support::prerequisites::{has_image, image_dir};
+use proa_test_support::prerequisites::{has_image, image_dir, missing};
 use proa_test_support::publisher::{HOST, Publisher};
 use proa_test_support::{etcd::wait_for, operator::Operator};
 
@@ -35,12 +36,19 @@ struct Site {
 
 impl Site {
     fn boot(key: Option<&str>) -> Self {
-        let (directory, image) = (tempfile::tempdir().unwrap(), Image::open(&image_dir()).unwrap());
+        Self::boot_image(&image_dir(), "", key)
+    }
+
+    fn boot_image(image: &Path, parameters: &str, key: Option<&str>) -> Self {
+        let (directory, image) = (tempfile::tempdir().unwrap(), Image::open(image).unwrap());
         let (mut operator, listener) =
             (Operator::new(&directory.path().join("home")), TcpListener::bind("127.0.0.1:0").unwrap());
         registry::serve(&listener, &image_dir().join("demo-images")).unwrap();
         let mirror = ([10, 0, 2, 2], listener.local_addr().unwrap().port()).into();
-        let parameters = registry::with_mirror("update.good-after=5s update.lock-interval=5s", mirror);
+        let parameters = registry::with_mirror(
+            &format!("update.good-after=5s update.lock-interval=5s {parameters}"),
+            mirror,
+        );
         let accel = Accel::find(&image, directory.path()).unwrap();
         let mut cluster =
             Cluster::new(&image, accel, 3, &parameters, Outside::Host, directory.path()).unwrap();
@@ -189,4 +197,46 @@ fn updates_from_the_cluster_itself() {
     operator.expect("omahactl failed list", "1000.0.2");
     operator.run("omahactl group pause stable; proactl update retry 1000.0.2");
     doctor::reports_nothing(operator);
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn an_updated_machine_shares_a_cluster_with_released_ones() {
+    let Some(released) = std::env::var_os("PROA_RELEASED").map(PathBuf::from).filter(|_| has_image()) else {
+        let _ = missing("PROA_RELEASED, the directory of a released image that supports cluster keys");
+        return;
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let publisher = Publisher::start(directory.path()).sign_with(&released.join("keys"));
+    publisher.publish(&image_dir(), "1000.0.1", None);
+    let parameters = format!("update.server={} update.reboot-strategy=off", publisher.url());
+    let Site { operator, cluster, .. } = &mut Site::boot_image(&released, &parameters, Some("key.txt"));
+    operator.run("PROA_KEY_FILE=key.txt proa-key issue --name=ops --role=operator >ops.key");
+    let endpoint = cluster.machines[1].fleet_endpoint().replace("http:", "https:");
+    let old_fleetctl = format!("fleetctl --identity ops.key --endpoint {endpoint}");
+    operator.wait_for("echo voters=$(etcdctl member list | grep -c ' started.*false')", &["voters=3"]);
+    let find_id = format!("{old_fleetctl} list-machines --full --fields=machine | grep ^${{M1#proa-}}");
+    let id = operator.wait_for(&find_id, &[&operator.names[0]["proa-".len()..]]);
+    let script = "grep -q 1000.0.1 /etc/os-release && exit; until update_engine_client -status | grep -q NEED_REBOOT; \
+                  do update_engine_client -update; sleep 1; done; systemctl reboot";
+    operator.write(
+        "update.service",
+        &format!("[Service]\nExecStart=/bin/sh -c '{script}'\n[X-Fleet]\nMachineID={id}\n"),
+    );
+    operator.run(&format!("etcdctl put before 1; {old_fleetctl} start --no-block update"));
+    operator.wait_for("proactl status -m $M1", &["1000.0.1", " healthy"]);
+
+    operator.write("all.service", "[Service]\nExecStart=/bin/sleep 1000\n[X-Fleet]\nGlobal=true\n");
+    operator.run("fleetctl start all");
+    operator.wait_for(
+        &format!("echo units=$({old_fleetctl} list-units | grep -c '^all.*running')"),
+        &["units=3"],
+    );
+    let findings = operator.wait_for("proactl doctor", &["[version-skew]"]);
+    assert!(!findings.contains("retire"), "{findings}");
+    operator.expect_error("proactl key rotate --key-file new.txt --yes", "update it first");
+
+    // The quorum now needs one member of each release.
+    cluster.machines[2].power_off();
+    operator.wait_for("etcdctl put after 2; etcdctl get before", &["OK\nbefore\n1"]);
 }

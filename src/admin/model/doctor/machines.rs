@@ -16,7 +16,12 @@ const SLOW_FSYNC_MS: u64 = 100;
 
 pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     let machines = reachable(&observation.machines);
-    if let Some(names) = list(unreachable(&observation.machines).map(|machine| &machine.name)) {
+    let (down, outdated): (Vec<_>, Vec<_>) = unreachable(&observation.machines).partition(|it| it.has_api());
+    if let Some(names) = list(outdated.iter().map(|machine| &machine.name)) {
+        let cause = format!("the release on {names} has no machine API, so doctor cannot check it");
+        findings.warning("version-skew", cause, "update it from a separate update server (omahad)");
+    }
+    if let Some(names) = list(down.iter().map(|machine| &machine.name)) {
         let remedy =
             "proactl status shows the error; start the machine, or remove it with proactl retire -m MACHINE";
         findings.error("unreachable-machine", format!("no response from {names}"), remedy);

@@ -34,7 +34,13 @@ fn members(observation: &Observation, findings: &mut Findings) {
         return;
     };
     let responding: BTreeSet<&String> = running.clone().map(|(_, member)| &member.id).collect();
-    let dead = store.members.iter().filter(|(id, _)| !responding.contains(id)).map(|(id, urls)| {
+    // Members on releases without the machine API cannot report, and must not be mistaken for dead ones.
+    let outdated = observation.machines.iter().map(|it| &it.machine).filter(|it| !it.has_api());
+    let is_outdated = |url: &String| {
+        outdated.clone().any(|it| url.replace(['[', ']'], "").contains(&format!("//{}:", it.address)))
+    };
+    let silent = store.members.iter().filter(|(id, _)| !responding.contains(id));
+    let dead = silent.filter(|(_, urls)| !urls.iter().any(is_outdated)).map(|(id, urls)| {
         let machine = observation.machines.iter().find(|it| it.machine.member.as_ref() == Some(id));
         format!("{id} ({})", machine.map_or_else(|| urls.join(" "), |it| it.machine.name.clone()))
     });

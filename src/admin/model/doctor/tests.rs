@@ -14,9 +14,10 @@ fn check(want: &str, change: impl FnOnce(&mut Observation, &mut View)) {
         let mut status = Status { backup_interval_s: 3600, ..Status::default() };
         status.store.has_quorum = true;
         status.store.member = Some(Member { id: id.into(), ..Member::default() });
-        status.store.members = ids.map(|id| (id.into(), Vec::new())).into();
+        status.store.members = ids.map(|id| (id.into(), vec![format!("https://{id}:2380")])).into();
         let mut report = Report { status: Some(status), ..Report::default() };
-        report.machine.id = id.into();
+        (report.machine.id, report.machine.address, report.machine.port) =
+            (id.into(), id.into(), crate::PORT);
         report
     });
     let mut observation =
@@ -41,6 +42,11 @@ fn a_dead_machine_is_not_also_a_broken_link() {
     check("dead-member unreachable-machine", |it, _| {
         (it.checks, it.machines[1].status) = ([("a".into(), checks)].into(), None)
     });
+}
+
+#[test]
+fn a_machine_on_an_older_release_is_not_dead() {
+    check("version-skew", |it, _| (it.machines[1].machine.port, it.machines[1].status) = (0, None));
 }
 
 #[test]
