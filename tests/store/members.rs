@@ -332,7 +332,9 @@ fn a_learner_answers_only_what_may_be_old() {
     assert_eq!(refusal(runtime.block_on(client.move_leader(request))), "etcdserver: bad leader transferee");
     let promote = typed::script("docs/store.md", "member promote", &[("ID", &format!("{id:x}"))]);
     typed::run(folder.path(), &promote, &[("ETCDCTL_ENDPOINTS", &cluster.members[0].client_url)]);
-    assert!(!runtime.block_on(asked.status(pb::StatusRequest {})).unwrap().is_learner);
+    wait_for("the learner to apply its promotion", || {
+        runtime.block_on(asked.status(pb::StatusRequest {})).ok().filter(|status| !status.is_learner)
+    });
 }
 
 #[test]
