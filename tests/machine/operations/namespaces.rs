@@ -1,12 +1,13 @@
 //! The operator's tasks on machines in namespaces.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
+use std::time::Duration;
 
 use proa_qemu::registry;
 use proa_test_support::namespaces::{GATEWAY, run};
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
 use proa_test_support::userland::{Machine, has_wireguard};
-use proa_test_support::{operator::Operator, place::Place};
+use proa_test_support::{etcd::wait_for, operator::Operator, pki::Ca, place::Place};
 
 use super::{DATA, READ_DATA, deploy, doctor, recovery, tasks, wait_until_healthy};
 
@@ -154,4 +155,34 @@ fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
         .expect("proactl store rejoin -m $M2 --yes; proactl exec -m $M2 etcdctl get marker", "marker\nagain");
     wait_until_healthy(&site.operator, 2);
     recovery::disable_authentication(&site.operator);
+}
+
+#[test]
+#[ignore = "long: make operations"]
+fn logs_are_forwarded_over_udp_and_tls() {
+    let Some(Site { operator, .. }) = &Site::authenticated() else { return };
+    let socket = UdpSocket::bind((GATEWAY, 514)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    operator.run(&format!("proactl config set -m $M2 --yes proad.log-forward=udp://{GATEWAY}:514"));
+    wait_for("a datagram", || {
+        operator.run("proactl exec -m $M2 logger over-udp");
+        let mut buffer = [0; 8192];
+        std::iter::from_fn(|| socket.recv(&mut buffer).ok().map(|length| buffer[..length].to_vec()))
+            .find(|datagram| datagram.starts_with(b"<") && datagram.ends_with(b" over-udp"))
+    });
+
+    let ca = Ca::new(&operator.home, "logs");
+    let files = ca.sign_hosts(&[GATEWAY], "collector", 1);
+    let (ca, certificate, key) = (ca.path(), files.certificate.display(), files.key.display());
+    operator.run(&format!(
+        "proactl config set -m $M3 --yes proad.log-forward=tls://{GATEWAY}:6514 proad.log-ca-file=/etc/logs.pem --file /etc/logs.pem={}
+         proactl exec -m $M3 logger over-tls
+         coproc timeout 60 openssl s_server -quiet -accept {GATEWAY}:6514 -cert {certificate} -key {key} >received 2>errors
+         until grep -q '\\- over-tls' received; do kill -0 $!; sleep 0.2; done; kill $!",
+        ca.display()
+    ));
+    let received = std::fs::read_to_string(operator.home.join("received")).unwrap();
+    let (length, frames) = received.split_once(' ').unwrap();
+    let (next_length, _) = frames[length.parse().unwrap()..].split_once(" <").unwrap();
+    assert!(next_length.parse::<u16>().is_ok(), "{received}");
 }
