@@ -73,7 +73,9 @@ pub(crate) async fn checks(cluster: &Cluster, machines: Vec<Machine>) -> BTreeMa
 /// No endpoint responds.
 pub async fn everything(cluster: &Cluster) -> Result<Observation> {
     let machines = all(cluster).await?;
-    let view = match reachable(&machines).find(|(_, status)| status.store.has_quorum) {
+    // A machine whose own member is down still has a quorum, but cannot read the reboot lock.
+    let connected = reachable(&machines).filter(|(_, status)| status.store.has_quorum);
+    let view = match connected.min_by_key(|(_, status)| status.problems.len()) {
         Some((machine, _)) => Some(cluster.on(machine).get(Route::Cluster, "").await?),
         None => None,
     };

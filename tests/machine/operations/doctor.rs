@@ -7,7 +7,7 @@ pub type Fault = (&'static str, &'static str, &'static str);
 
 const ON_ANY_MACHINE: [Fault; 9] = [
     ("proactl exec -m $M3 systemctl stop etcd", "[dead-member]", "proactl exec -m $M3 systemctl start etcd"),
-    ("locksmithctl lock forgotten", "[stuck-reboot-lock]", "locksmithctl --group= unlock forgotten"),
+    STUCK_LOCK,
     ("omahactl group halt canary bad disk", "[halted-rollout]", "omahactl group clear canary"),
     (
         r"printf '[Service]\nExecStart=/bin/sh -c \x27sleep 1; false\x27\nRestart=always\nRestartSec=2\n' >loop.service; fleetctl start --no-block loop",
@@ -43,6 +43,13 @@ const ON_ANY_MACHINE: [Fault; 9] = [
     ),
 ];
 
+const STUCK_LOCK: Fault =
+    ("locksmithctl lock forgotten", "[stuck-reboot-lock]", "locksmithctl --group= unlock forgotten");
+
+/// Doctor must then read the lock from another machine.
+const FIRST_MEMBER_DOWN: Fault =
+    ("proactl exec -m $M1 systemctl stop etcd", "[dead-member]", "proactl exec -m $M1 systemctl start etcd");
+
 const BROKEN_LINK: Fault = (
     "proactl exec -m $M2 nft add rule ip fault input udp dport 2383-2384 drop",
     "[broken-overlay]",
@@ -65,5 +72,5 @@ pub fn finds(operator: &Operator, faults: &[Fault]) {
 pub fn finds_common_faults(operator: &Operator) {
     reports_nothing(operator);
     finds(operator, &ON_ANY_MACHINE);
-    finds(operator, &[BROKEN_LINK]);
+    finds(operator, &[STUCK_LOCK, FIRST_MEMBER_DOWN, BROKEN_LINK]);
 }
