@@ -175,7 +175,8 @@ fn logs_are_forwarded_over_udp_and_tls() {
     let files = ca.sign_hosts(&[GATEWAY], "collector", 1);
     let (ca, certificate, key) = (ca.path(), files.certificate.display(), files.key.display());
     operator.run(&format!(
-        "proactl config set -m $M3 --yes proad.log-forward=tls://{GATEWAY}:6514 proad.log-ca-file=/etc/logs.pem --file /etc/logs.pem={}
+        "proactl cp {} $M3:/var/logs.pem
+         proactl config set -m $M3 --yes proad.log-forward=tls://{GATEWAY}:6514 proad.log-ca-file=/var/logs.pem
          proactl exec -m $M3 logger over-tls
          coproc timeout 60 openssl s_server -quiet -accept {GATEWAY}:6514 -cert {certificate} -key {key} >received 2>errors
          until grep -q '\\- over-tls' received; do kill -0 $!; sleep 0.2; done; kill $!",
