@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rocksdb::properties;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, properties};
 
 use super::{Open, lock};
 
@@ -17,11 +17,15 @@ impl Open {
             |name: &properties::PropName| self.db.property_value(name).ok()??.trim().parse::<u64>().ok();
         let has_flushed_files = || number(&properties::num_files_at_level(0)).is_some_and(|files| files > 0);
         let merge = || {
-            if number(properties::CUR_SIZE_ALL_MEM_TABLES).is_some_and(|bytes| bytes > least_bytes) {
+            let has_deletions =
+                [properties::NUM_DELETES_ACTIVE_MEM_TABLE, properties::NUM_DELETES_IMM_MEM_TABLES]
+                    .into_iter()
+                    .any(|name| number(name) > Some(0));
+            if has_deletions || number(properties::CUR_SIZE_ALL_MEM_TABLES) > Some(least_bytes) {
                 self.db.flush()?;
             }
             if !has_flushed_files() {
-                return Ok(());
+                return self.rewrite_bottom_files();
             }
             self.db.set_options(&[("level0_file_num_compaction_trigger", "1")])?;
             let deadline = Instant::now() + MERGE_TIMEOUT;
@@ -33,5 +37,63 @@ impl Open {
         if let Err(error) = merge() {
             tracing::warn!("RocksDB compaction of the database {} failed: {error}", self.path.display());
         }
+    }
+
+    /// Frees deleted values that a snapshot kept alive through their last compaction. RocksDB does that only
+    /// after another write, which a full store may never get.
+    fn rewrite_bottom_files(&self) -> Result<(), rocksdb::Error> {
+        let files = self.db.live_files()?;
+        let bottom = files.iter().map(|file| file.level).max();
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        let deadline = Instant::now() + MERGE_TIMEOUT;
+        let stale = files.iter().filter(|file| Some(file.level) == bottom && file.num_deletions > 0);
+        for file in stale.take_while(|_| Instant::now() < deadline) {
+            self.db.compact_range_opt(file.start_key.as_ref(), file.end_key.as_ref(), &options);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use proa_etcd_store::Writes;
+
+    use super::super::{Database, DatabaseOptions};
+    use super::*;
+
+    const VALUE_BYTES: usize = 1 << 20;
+
+    fn write(database: &Database, value: Option<Vec<u8>>) {
+        let large = (0..4).map(|key| (vec![key], value.clone()));
+        // These keep RocksDB from compacting a file for its share of deletions.
+        let small = (4..20).map(|key| (vec![key], Some(Vec::new())));
+        database.write(&Writes { puts: large.chain(small).collect() });
+    }
+
+    #[test]
+    fn deleted_values_are_freed_in_an_idle_database() {
+        let leaks = |has_old_reader: bool| {
+            let directory = tempfile::tempdir().unwrap();
+            let database = Database::open(&directory.path().join("db"), DatabaseOptions::default()).unwrap();
+            write(&database, Some(vec![0; VALUE_BYTES]));
+            database.compact();
+            let reader = database.snapshot();
+            write(&database, None);
+            let _current = database.snapshot();
+            if has_old_reader {
+                database.compact();
+            }
+            drop(reader);
+            let deadline = Instant::now() + Duration::from_secs(20);
+            let is_large = || database.size().total_bytes > 2 * VALUE_BYTES as u64;
+            while is_large() && Instant::now() < deadline {
+                database.open.merge_recent(u64::MAX);
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            is_large()
+        };
+        assert_eq!([false, true].map(leaks), [false; 2]);
     }
 }

@@ -13,7 +13,7 @@ pub trait StoredView: View + Send + Sync {
     fn size(&self) -> Size;
 
     /// Merges recent writes into older data, which frees what they replace or delete. Writes that are
-    /// still in memory are included if they exceed `least_bytes`. Blocks for a flush and up to a second.
+    /// still in memory are included if they delete or exceed `least_bytes`. Blocks for about a second.
     fn merge_recent(&self, _least_bytes: u64) {}
 
     /// [`View::get`] for a record that the caller caches, so that the storage need not.

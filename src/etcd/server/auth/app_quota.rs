@@ -200,7 +200,6 @@ impl AppQuota {
     fn is_merging(self: &Arc<Self>, now: Instant) -> bool {
         let mut state = self.state();
         let is_settling = state.last_large_write.is_some_and(|at| now < at + SETTLING_PERIOD);
-        // Deletions are tiny, but free space only once they are flushed.
         let (interval, flush_bytes) =
             if is_settling { (SETTLING_MERGE_INTERVAL, 0) } else { (MERGE_INTERVAL, self.quota_bytes / 100) };
         match state.merge {
