@@ -110,6 +110,16 @@ fn the_lock_is_the_originals() {
     assert!(refuses(&["http://127.0.0.1:9".to_owned()], &["status"]).starts_with("Error getting value: "));
 }
 
+/// A stopped member behind a port forwarder accepts connections and closes them.
+#[test]
+fn a_write_goes_to_the_endpoint_that_served_the_read() {
+    let cluster = Cluster::start(1, &[]);
+    let forwarder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = [format!("http://{}", forwarder.local_addr().unwrap()), cluster.endpoints()[0].clone()];
+    std::thread::spawn(move || forwarder.incoming().for_each(drop));
+    assert_eq!(prints(&at, &["set-max", "2"]), "Old-Max: 1\nMax: 2\n");
+}
+
 #[test]
 fn of_many_at_once_as_many_as_allowed_get_the_lock() {
     let cluster = Cluster::start(3, &[]);

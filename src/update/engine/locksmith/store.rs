@@ -1,5 +1,6 @@
 //! The lock and the records beside it, in the store.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{collections::BTreeMap, io::ErrorKind, time::Duration};
 
 use http::Method;
@@ -30,6 +31,8 @@ const MAX_SWAPS: usize = 16;
 /// The store of one cluster.
 pub struct Store {
     places: Vec<Place>,
+    /// Index in `places` of the endpoint that responded last.
+    preferred: AtomicUsize,
     /// Answers whatever member serves.
     pub client: Client,
     /// Answers only for the first endpoint: this machine's own member, where it has one.
@@ -110,7 +113,7 @@ impl Store {
         let own = connect(endpoints.urls.get(..1).unwrap_or_default())?;
         let places = Place::of_members(&endpoints.urls, endpoints.tls.as_ref())
             .map_err(proa_etcd_client::Error::from)?;
-        Ok(Self { places, client, own, endpoints: endpoints.clone() })
+        Ok(Self { places, preferred: AtomicUsize::new(0), client, own, endpoints: endpoints.clone() })
     }
 
     /// A client of one member, at any of its URLs.
@@ -182,15 +185,20 @@ impl Store {
     }
 
     /// One request to the keys API, of the members in turn. A change is asked of
-    /// the next member only when the one before was not reached.
+    /// the next member only when the one before was not reached, so the first attempt goes to the
+    /// endpoint that responded last.
     async fn keys(&self, method: Method, path: &str, body: String) -> Result<Result<Node, KeysError>, Error> {
         let mut last = Error::Keys("no endpoint is configured".to_owned());
         let mut has_response = false;
-        for place in &self.places {
+        let first = self.preferred.load(Ordering::Relaxed);
+        for (index, place) in self.places.iter().enumerate().cycle().skip(first).take(self.places.len()) {
             let form = "application/x-www-form-urlencoded";
             match ask(place, method.clone(), path, form, body.clone()).await {
                 Ok(answer) => match understand(&answer) {
-                    Some(understood) => return Ok(understood),
+                    Some(understood) => {
+                        self.preferred.store(index, Ordering::Relaxed);
+                        return Ok(understood);
+                    }
                     None => (last, has_response) = (Error::Keys(tell(&answer)), true),
                 },
                 Err(error) => {
