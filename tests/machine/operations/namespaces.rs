@@ -117,6 +117,8 @@ fn services_survive_a_new_key_and_the_loss_of_all_disks() {
 
     site.machines[2].power_cut();
     site.operator.wait_for("etcdctl put greeting hi", &["OK"]);
+    // A daemon that was connected to the dead member needs a few seconds to fail over.
+    site.operator.wait_for("proactl key rotate --key-file new.txt --dry-run", &["Generate a cluster key"]);
     recovery::rotate_key_under_load(&site.operator, &[]);
     site.machines[2].boot(&site.place.network);
     site.machines[2].wait_for("systemctl is-active proad");
