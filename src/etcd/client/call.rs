@@ -47,7 +47,7 @@ impl Caller {
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
         let mut tries_left = self.members.count();
-        let mut may_log_in = true;
+        let (mut may_log_in, mut may_reconnect) = (true, true);
         loop {
             let (number, channel) = self.members.current();
             let answer = match self.signed(&channel, request.clone()).await {
@@ -66,6 +66,11 @@ impl Caller {
                 return answer;
             };
             self.members.leave(number);
+            // A member closes idle connections, and all of them when its key changes. That costs no attempt.
+            let was_closed = matches!(&error, Error::Unavailable { sent: false, text } if text.ends_with("connection closed"));
+            if was_closed && std::mem::take(&mut may_reconnect) {
+                continue;
+            }
             tries_left -= 1;
             let may_repeat = repeat == Repeat::Safe || error.is_without_effect();
             if tries_left == 0 || !may_repeat {
