@@ -4,9 +4,9 @@
 # PROA_KERNEL=debian prints that of Debian's kernel instead (debian-kernel.sh), and
 # PROA_KERNEL=ready whichever is there without building.
 #
-# Our own configuration of Debian's linux-source-6.12 with everything built in:
-# half the boot time and a quarter of the size of the packaged one. Kept outside
-# the clone under a key of everything it depends on.
+# Our own configuration of Debian's linux-source-6.12, with all drivers built in. It is cached
+# outside the clone under a hash of its inputs. PROA_KERNEL_TREE=DIR keeps the build tree in DIR,
+# so that a configuration change recompiles only what it affects.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . buildroot/cache.sh
@@ -32,11 +32,12 @@ mkdir -p "$cache_root"
 exec 9>"$cache_root/kernel.lock"
 flock 9
 if [ ! -f "$out/bzImage" ]; then
-    echo "building the kernel into $out (once, about 10 minutes on 2 cores)" >&2
+    echo "building the kernel into $out (once, 20 to 30 minutes on 2 cores)" >&2
     mkdir -p "$out"
-    work=$(mktemp -d "$cache_root/kernel-build.XXXXXX")
-    trap 'rm -rf "$work"' EXIT
-    tar -xf "$source_tar" -C "$work" --strip-components=1
+    work=${PROA_KERNEL_TREE:-$(mktemp -d "$cache_root/kernel-build.XXXXXX")}
+    [ -n "${PROA_KERNEL_TREE:-}" ] || trap 'rm -rf "$work"' EXIT
+    mkdir -p "$work"
+    [ -f "$work/Makefile" ] || tar -xf "$source_tar" -C "$work" --strip-components=1
     # Fixed names and time: the same input gives the same kernel.
     export KBUILD_BUILD_TIMESTAMP='2025-01-01 00:00:00' KBUILD_BUILD_USER=proa KBUILD_BUILD_HOST=proa
     # Each kernel has a name of its own: /init tells by it whether the slot it
@@ -49,6 +50,7 @@ if [ ! -f "$out/bzImage" ]; then
         make -C "$work" -j"$(nproc)" bzImage
     } >"$out/build.log" 2>&1 || { tail -n 30 "$out/build.log" >&2; exit 1; }
     cp "$work/.config" "$out/config"
+    cp "$work"/modules.builtin{,.modinfo} "$out"
     cp "$work/arch/x86/boot/bzImage" "$out/bzImage.part"
     mv "$out/bzImage.part" "$out/bzImage"
 fi
