@@ -7,6 +7,8 @@ binary=$1
 mib=$((1024 * 1024))
 most_binary=$((24 * mib))
 most_image=$((85 * mib))
+# Installed machines have slots of 192 MiB.
+most_root=$((184 * mib))
 
 check() { # name bytes limit
     echo "$1: $(awk -v b="$2" 'BEGIN { printf "%.1f", b / 1048576 }') MiB of at most $(($3 / mib)) MiB"
@@ -16,3 +18,4 @@ check() { # name bytes limit
 file "$binary" | grep -q 'static-pie linked' || { echo "$binary is not static" >&2; exit 1; }
 check "binary" "$(stat -c %s "$binary")" "$most_binary"
 check "image to download" "$(stat -c %s build/proa.img.*)" "$most_image"
+check "root file system" "$(stat -c %s build/slot)" "$most_root"

@@ -37,7 +37,34 @@ copy_listed() {
     while read -r pattern; do
         matches=$(cd "$debian" && compgen -G "$pattern") || fail "files.txt: $pattern matches nothing"
         while read -r path; do copy "$path"; done <<<"$matches"
-    done < <(list buildroot/files.txt)
+    done < <(set -f; compgen -W "$(list buildroot/files.txt)")
+}
+
+# Moves the programs for which the overlay has a wrapper script of the same name.
+move_wrapped() {
+    mkdir -p "$tree/usr/libexec/proa"
+    mv "$tree"/usr/{bin/hostname,bin/mount.nfs,lib/systemd/system-generators/systemd-fstab-generator} "$tree/usr/libexec/proa"
+    chmod u-s "$tree/usr/libexec/proa/mount.nfs"
+}
+
+# Writes the index by which modprobe succeeds for a built-in driver. The modules of Debian's kernel
+# count as built in, because /init loads them all.
+index_modules() {
+    local offset release directory
+    # The kernel_version field of the x86 boot protocol.
+    offset=$(($(od -An -tu2 -j 526 -N 2 "$kernel/bzImage") + 512))
+    read -r release _ < <(dd if="$kernel/bzImage" bs=1 skip=$offset count=128 status=none | tr '\0' '\n'; echo)
+    directory=$tree/usr/lib/modules/$release
+    mkdir -p "$directory"
+    touch "$directory"/modules.{order,builtin,builtin.modinfo}
+    if [ -f "$kernel/modules.builtin" ]; then
+        cp "$kernel/modules.builtin" "$directory"
+        # Without the aliases of device IDs, which are most of the file.
+        grep -zv '\.alias=.*:' "$kernel/modules.builtin.modinfo" >"$directory/modules.builtin.modinfo"
+    else
+        list buildroot/modules.txt | sed 's|.*|kernel/&.ko|' >"$directory/modules.builtin"
+    fi
+    /sbin/depmod -b "$tree" "$release"
 }
 
 # Copies the libraries that the programs need, and those that these need.
@@ -66,6 +93,8 @@ copy_libraries() {
 gather_cas() {
     mkdir -p "$tree/etc/ssl/certs"
     cat "$debian"/usr/share/ca-certificates/mozilla/*.crt >"$tree/etc/ssl/certs/ca-certificates.crt"
+    mkdir -p "$tree/usr/lib/ssl"
+    cp -d "$debian"/usr/lib/ssl/{cert.pem,certs} "$tree/usr/lib/ssl"
 }
 
 # The folders that Debian's base-files would make.
@@ -75,7 +104,11 @@ lay_out() {
     for folder in bin lib lib64; do ln -s "usr/$folder" "$tree/$folder"; done
     ln -s bin "$tree/usr/sbin"
     ln -s usr/bin "$tree/sbin"
-    for folder in home opt root srv; do ln -s "var/$folder" "$tree/$folder"; done
+    mkdir -p "$tree"/etc/{modules-load.d,ssh/sshd_config.d,sudoers.d,sysctl.d,systemd/system,udev/rules.d}
+    # /init bind-mounts these from /var.
+    mkdir "$tree"/{home,opt,srv}
+    mkdir -m 700 "$tree/root"
+    ln -s ../var/usrlocal "$tree/usr/local"
     ln -s /run/resolv.conf "$tree/etc/resolv.conf"
     ln -s /proc/self/mounts "$tree/etc/mtab"
     ln -s ../usr/lib/os-release "$tree/etc/os-release"
@@ -85,8 +118,6 @@ lay_out() {
     # Where people on CoreOS had files for one kind of machine.
     mkdir -p "$tree/usr/share"
     ln -s ../../var/lib/proa/oem "$tree/usr/share/oem"
-    # The kernel has none, and containers are given the folder all the same.
-    mkdir -p "$tree/usr/lib/modules"
 }
 
 # systemd's own names first, then busybox for whatever nobody else provides.
@@ -96,9 +127,10 @@ link_tools() {
     ln -s ../lib/systemd/systemd "$tree/usr/bin/init"
     # As on CoreOS. busybox's shell takes its own tools before the programs that are here.
     ln -s bash "$tree/usr/bin/sh"
+    mkdir -p "$tree/usr/lib/proa"
     while read -r tool; do
-        [ -e "$tree/usr/bin/$tool" ] || ln -s busybox "$tree/usr/bin/$tool"
-    done < <("$debian/usr/bin/busybox" --list)
+        if [ -e "$tree/usr/bin/$tool" ]; then echo "alias $tool=/usr/bin/$tool"; else ln -s busybox "$tree/usr/bin/$tool"; fi
+    done < <("$debian/usr/bin/busybox" --list) >"$tree/usr/lib/proa/aliases"
 }
 
 # Keeps Debian's own choice of what starts by itself, for the units that are here.
@@ -118,6 +150,10 @@ enable_units() {
             ln -sf "../$unit" "$wants/$unit"
         done
     done
+    # udev starts on demand; see proa-udev-generator.
+    rm "$system"/{sockets,sysinit}.target.wants/systemd-udev*
+    ln -s ../systemd-udevd-control.socket "$system/sockets.target.wants"
+    ln -sf ../remote-fs.target "$system/multi-user.target.wants"
     ln -sf multi-user.target "$system/default.target"
 }
 
@@ -143,6 +179,8 @@ copy_listed
 copy_libraries
 gather_cas
 link_tools
+move_wrapped
+index_modules
 # Not through the links that stand there.
 cp -r --remove-destination buildroot/overlay/. "$tree/"
 cp buildroot/units/* "$tree/usr/lib/systemd/system/"

@@ -4,7 +4,7 @@
 # FILE gets what a slot partition holds: a squashfs, and behind it the hash tree
 # that dm-verity checks it with. Prints the root hash, the name of what is in it.
 #
-# Nothing is compressed, so that what is equal in two releases is equal byte by
+# Most files are not compressed, so that what is equal in two releases is equal byte by
 # byte: an update then sends the difference. What travels is compressed there.
 set -euo pipefail
 umask 022
@@ -44,9 +44,12 @@ usr/share/proa/keys.json -200
 usr/lib/os-release -200
 usr/bin/proa -300
 ENDFILE
+# Installed machines cannot enlarge their slots, so files that are rarely read or changed are compressed.
+rarely_used='subpathname(usr/share/licenses)'
+for program in btrfs mdadm mkfs.btrfs mkfs.xfs qemu-ga xfs_repair; do rarely_used+=" || pathname(usr/bin/$program)"; done
 rm -f "$out" "$out.part"
 mksquashfs "$tree" "$out.part" -quiet -no-progress -all-root -noappend -no-xattrs -no-exports \
-    -no-fragments -noI -noD -noF -noX -comp zstd -sort "$order" >/dev/null
+    -no-fragments -noI -noD -noF -noX -comp zstd -sort "$order" -action "compressed @ $rarely_used" >/dev/null
 "$release_tool" seal "$out.part" --version "$version"
 [ "$(stat -c %s "$out.part")" -le $most_bytes ] ||
     fail "the root file system is larger than a slot of $((most_bytes >> 20)) MiB"

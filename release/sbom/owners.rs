@@ -11,14 +11,22 @@ use super::{KERNEL, LICENSES, PROA, debian::Package, entries};
 use crate::error::{Error, content, file};
 
 /// Files that the build generates, with the components that they are made from.
-const GENERATED: [(&str, &str); 7] = [
+const GENERATED: [(&str, &str); 8] = [
     ("etc/ssl/certs/ca-certificates.crt", "ca-certificates"),
     ("usr/bin/proa", PROA),
     ("usr/lib/os-release", PROA),
+    ("usr/lib/proa/aliases", PROA),
     ("usr/lib/proa/disk", PROA),
     ("usr/lib/proa/vmlinuz", KERNEL),
     ("usr/share/proa/keys.json", PROA),
     ("usr/share/update_engine/update-payload-key.pub.pem", PROA),
+];
+
+/// Packaged programs that `buildroot/rootfs.sh` moves to make way for a wrapper, and their original paths.
+const WRAPPED: [(&str, &str); 3] = [
+    ("usr/libexec/proa/hostname", "usr/bin/hostname"),
+    ("usr/libexec/proa/mount.nfs", "usr/bin/mount.nfs"),
+    ("usr/libexec/proa/systemd-fstab-generator", "usr/lib/systemd/system-generators/systemd-fstab-generator"),
 ];
 
 /// A file or symbolic link of the root file system.
@@ -69,11 +77,14 @@ pub fn assign(root: &Path, debian: &Path, packages: &[Package]) -> Result<Vec<En
             bytes(&original).is_ok_and(|original| bytes(&location).is_ok_and(|copy| copy == original))
         };
         let unit = path.strip_prefix("usr/lib/systemd/system/").unwrap_or_default();
-        let package = packaged.get(&path).filter(|(_, original)| is_copy_of(debian.join(original)));
+        let unmoved = WRAPPED.iter().find(|(moved, _)| *moved == path).map_or(path.as_str(), |it| it.1);
+        let package = packaged.get(unmoved).filter(|(_, original)| is_copy_of(debian.join(original)));
         let owner = if let Some((_, owner)) = GENERATED.iter().find(|(generated, _)| *generated == path) {
             owner
         } else if let Some((owner, _)) = package {
             owner
+        } else if path.starts_with("usr/lib/modules/") {
+            KERNEL
         } else if location.is_symlink()
             || Path::new(&path).starts_with(LICENSES)
             || is_copy_of(Path::new("buildroot/overlay").join(&path))

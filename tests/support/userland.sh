@@ -40,7 +40,12 @@ mkdir run/proa
 cp "$dir/cmdline" run/proa/loader-cmdline
 { [ ! -e boot/cmdline.txt ] || tr '\n' ' ' <boot/cmdline.txt; cat "$dir/cmdline"; } >run/proa/cmdline
 mount --bind run/proa/cmdline proc/cmdline
-mkdir -p var/lib/proa var/root run/systemd/system
+mkdir -p var/lib/proa run/proa/bound run/systemd/system
+mount --make-shared var
+for name in home opt root srv; do
+    mkdir -p "var/$name"
+    [ -L "$name" ] || { mount --bind "var/$name" "$name"; touch "run/proa/bound/$name"; }
+done
 cp "$dir/machine-id" var/lib/proa/machine-id
 cp "$dir/machine-id" etc/machine-id
 [ ! -e "$dir/key" ] || [ -e var/lib/proa/key ] || install -m 600 "$dir/key" var/lib/proa/key
