@@ -1,6 +1,6 @@
 //! Errors and warnings with their source position, and the limit on a project's expanded size.
 
-use std::{collections::BTreeSet, fmt, rc::Rc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use proa_base::text::printable;
 
@@ -12,22 +12,27 @@ pub(crate) type Result<T, E = Diagnostic> = std::result::Result<T, E>;
 
 /// A line of a file. The default is no position, for command-line options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
-    pub file: Rc<str>,
+pub struct Position {
+    /// The file's name.
+    pub file: Arc<str>,
+    /// The line, from 1.
     pub line: usize,
+    /// The column, from 1, or 0 if it is not tracked.
+    pub column: usize,
 }
 
 impl Position {
+    /// A message about this position.
     pub fn diagnostic(&self, message: impl Into<String>) -> Diagnostic {
         Diagnostic { at: self.clone(), message: message.into() }
     }
 
-    pub fn on_line(&self, line: usize) -> Self {
-        Self { file: self.file.clone(), line }
+    pub(crate) fn on_line(&self, line: usize) -> Self {
+        Self { file: self.file.clone(), line, column: 0 }
     }
 }
 
-/// An error or a warning, displayed as `FILE:LINE: MESSAGE`.
+/// An error or a warning, displayed as `FILE:LINE[:COLUMN]: MESSAGE`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Diagnostic {
     at: Position,
@@ -37,7 +42,8 @@ pub struct Diagnostic {
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.at.file.is_empty() {
-            write!(f, "{}:{}: ", printable(&self.at.file), self.at.line)?;
+            let column = if self.at.column == 0 { String::new() } else { format!(":{}", self.at.column) };
+            write!(f, "{}:{}{column}: ", printable(&self.at.file), self.at.line)?;
         }
         f.write_str(&printable(&self.message))
     }

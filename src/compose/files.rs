@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
         if bytes.len() > MAX_FILE_BYTES {
             return Err(fail(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20)));
         }
-        let start = Position { file: name.into(), line: 1 };
+        let start = Position { file: name.into(), line: 1, column: 0 };
         // Parsed text takes several times its size.
         self.report.charge(&start, bytes.len() * 8)?;
         let text = proa_base::text::decode(&bytes).map_err(|error| {

@@ -27,8 +27,10 @@ mod translate;
 mod validate;
 mod yaml;
 
-pub use diagnostic::Diagnostic;
+pub use diagnostic::{Diagnostic, Position};
 pub use discovery::{Options, project_name};
 pub use files::{FileKind, Files, Metadata, STDIN};
 pub use loader::{Project, load};
+pub use node::{Node, Tag, Value};
 pub use translate::{Translation, translate};
+pub use yaml::parse_untyped;

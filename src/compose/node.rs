@@ -11,17 +11,22 @@ const MAP_BYTES: usize = 256;
 
 pub type Map = BTreeMap<String, Node>;
 
+/// A value and its position.
 #[derive(Clone, Default)]
 pub struct Node {
+    /// The value.
     pub value: Value,
     /// For a value in a mapping, the position of its key.
     pub at: Position,
+    /// The explicit tag.
     pub tag: Option<Tag>,
     /// Marks a path on the client: one that was written as relative or starts with `$PWD`.
-    pub is_local: bool,
+    pub(crate) is_local: bool,
 }
 
+/// A scalar or collection.
 #[derive(Clone, Default)]
+#[allow(missing_docs, reason = "the variants are YAML's types")]
 pub enum Value {
     #[default]
     Null,
@@ -36,11 +41,15 @@ pub enum Value {
     Map(Map),
 }
 
-/// A YAML tag that controls merging.
+/// A YAML tag that controls merging or decoding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tag {
+    /// `!reset`.
     Reset,
+    /// `!override`.
     Override,
+    /// `!!binary`: the text is base64. Compose files do not have it.
+    Binary,
 }
 
 impl From<&str> for Value {
@@ -50,25 +59,25 @@ impl From<&str> for Value {
 }
 
 impl Node {
-    pub fn new(at: &Position, value: Value) -> Self {
+    pub(crate) fn new(at: &Position, value: Value) -> Self {
         Self { value, at: at.clone(), tag: None, is_local: false }
     }
 
     /// A value that is derived from this one and has its position.
-    pub fn derive(&self, value: impl Into<Value>) -> Self {
+    pub(crate) fn derive(&self, value: impl Into<Value>) -> Self {
         Self { is_local: self.is_local, ..Self::new(&self.at, value.into()) }
     }
 
     /// A mapping whose values are derived from this one.
-    pub fn mapping<'a>(&self, entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
+    pub(crate) fn mapping<'a>(&self, entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
         Value::Map(entries.into_iter().map(|(key, value)| (key.to_owned(), self.derive(value))).collect())
     }
 
-    pub fn diagnostic(&self, message: impl Into<String>) -> Diagnostic {
+    pub(crate) fn diagnostic(&self, message: impl Into<String>) -> Diagnostic {
         self.at.diagnostic(message)
     }
 
-    pub fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         matches!(self.value, Value::Null)
     }
 
@@ -85,24 +94,25 @@ impl Node {
         }
     }
 
+    /// The text of a string.
     pub fn as_text(&self) -> Option<&str> {
         if let Value::Text(text) = &self.value { Some(text) } else { None }
     }
 
-    pub fn as_int(&self) -> Option<i64> {
+    pub(crate) fn as_int(&self) -> Option<i64> {
         if let Value::Int(value) = self.value { Some(value) } else { None }
     }
 
-    pub fn as_map(&self) -> Option<&Map> {
+    pub(crate) fn as_map(&self) -> Option<&Map> {
         if let Value::Map(map) = &self.value { Some(map) } else { None }
     }
 
-    pub fn as_map_mut(&mut self) -> Option<&mut Map> {
+    pub(crate) fn as_map_mut(&mut self) -> Option<&mut Map> {
         if let Value::Map(map) = &mut self.value { Some(map) } else { None }
     }
 
     /// A scalar as Docker Compose converts it to a string. Empty for other values.
-    pub fn string(&self) -> String {
+    pub(crate) fn string(&self) -> String {
         match &self.value {
             Value::Null | Value::List(_) | Value::Map(_) => String::new(),
             Value::Bool(value) => value.to_string(),
@@ -113,16 +123,18 @@ impl Node {
         }
     }
 
+    /// The items of a list; empty for other values.
     pub fn items(&self) -> &[Node] {
         if let Value::List(items) = &self.value { items } else { &[] }
     }
 
+    /// The entries of a mapping; empty for other values.
     pub fn entries(&self) -> impl Iterator<Item = (&str, &Node)> {
         self.as_map().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
     }
 
     /// The items of a list or the values of a mapping.
-    pub fn children_mut(&mut self) -> Vec<&mut Node> {
+    pub(crate) fn children_mut(&mut self) -> Vec<&mut Node> {
         match &mut self.value {
             Value::List(items) => items.iter_mut().collect(),
             Value::Map(map) => map.values_mut().collect(),
@@ -131,47 +143,47 @@ impl Node {
     }
 
     /// The value at a dot-separated path of keys. Use [`Self::entry`] for names, which may contain dots.
-    pub fn get(&self, path: &str) -> Option<&Node> {
+    pub(crate) fn get(&self, path: &str) -> Option<&Node> {
         path.split('.').try_fold(self, |node, key| node.as_map()?.get(key))
     }
 
-    pub fn get_mut(&mut self, path: &str) -> Option<&mut Node> {
+    pub(crate) fn get_mut(&mut self, path: &str) -> Option<&mut Node> {
         path.split('.').try_fold(self, |node, key| node.as_map_mut()?.get_mut(key))
     }
 
     /// The value at `path`, unless it [is zero](Self::is_zero).
-    pub fn nonzero(&self, path: &str) -> Option<&Node> {
+    pub(crate) fn nonzero(&self, path: &str) -> Option<&Node> {
         self.get(path).filter(|node| !node.is_zero())
     }
 
-    pub fn is_set(&self, path: &str) -> bool {
+    pub(crate) fn is_set(&self, path: &str) -> bool {
         self.nonzero(path).is_some()
     }
 
     /// The value of `name` in the mapping at `path`.
-    pub fn entry(&self, path: &str, name: &str) -> Option<&Node> {
+    pub(crate) fn entry(&self, path: &str, name: &str) -> Option<&Node> {
         self.get(path)?.as_map()?.get(name)
     }
 
     /// The string at `path`, or an empty one.
-    pub fn text(&self, path: &str) -> &str {
+    pub(crate) fn text(&self, path: &str) -> &str {
         self.get(path).and_then(Self::as_text).unwrap_or_default()
     }
 
-    pub fn int(&self, path: &str) -> Option<i64> {
+    pub(crate) fn int(&self, path: &str) -> Option<i64> {
         self.get(path)?.as_int()
     }
 
-    pub fn list(&self, path: &str) -> &[Node] {
+    pub(crate) fn list(&self, path: &str) -> &[Node] {
         self.get(path).map_or(&[], Self::items)
     }
 
-    pub fn map<'a>(&'a self, path: &str) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
+    pub(crate) fn map<'a>(&'a self, path: &str) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
         self.get(path).into_iter().flat_map(Self::entries)
     }
 
     /// The value of `key`, after inserting `default` if there is none. A non-mapping becomes a mapping.
-    pub fn or_insert(&mut self, key: &str, default: impl Into<Value>) -> &mut Node {
+    pub(crate) fn or_insert(&mut self, key: &str, default: impl Into<Value>) -> &mut Node {
         if self.as_map().is_none() {
             self.value = Value::Map(Map::new());
         }
@@ -179,16 +191,17 @@ impl Node {
         self.as_map_mut().expect("it was made a mapping").entry(key.to_owned()).or_insert(default)
     }
 
-    pub fn insert(&mut self, key: &str, node: Node) {
+    pub(crate) fn insert(&mut self, key: &str, node: Node) {
         *self.or_insert(key, Value::Null) = node;
     }
 
+    /// Takes a value out of a mapping.
     pub fn remove(&mut self, key: &str) -> Option<Node> {
         self.as_map_mut()?.remove(key)
     }
 
     /// The approximate memory of a copy.
-    pub fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         NODE_BYTES
             + match &self.value {
                 Value::Text(text) => text.len(),
@@ -200,7 +213,7 @@ impl Node {
             }
     }
 
-    pub fn depth(&self) -> usize {
+    pub(crate) fn depth(&self) -> usize {
         match &self.value {
             Value::List(items) => 1 + items.iter().map(Self::depth).max().unwrap_or(0),
             Value::Map(map) => 1 + map.values().map(Self::depth).max().unwrap_or(0),

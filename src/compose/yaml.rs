@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span};
+use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Span};
 
-use crate::diagnostic::{Position, Report, Result};
+use crate::diagnostic::{Diagnostic, Position, Report, Result};
 use crate::files::Source;
 use crate::node::{Map, Node, Tag, Value};
 
@@ -16,8 +16,39 @@ const MAX_REPARSED_BYTES: usize = 2 << 20;
 /// More indentation than any real key has.
 const REPAIR_INDENT: usize = 64;
 
-/// The documents of a file.
-pub fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    Compose,
+    Untyped,
+}
+
+impl Dialect {
+    fn position(self, start: &Position, marker: &Marker) -> Position {
+        Position {
+            column: if self == Self::Untyped { marker.col() + 1 } else { 0 },
+            ..start.on_line(marker.line())
+        }
+    }
+}
+
+/// The documents of a Compose file.
+pub(crate) fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
+    parse_as(Dialect::Compose, source, report)
+}
+
+/// The documents and warnings of any YAML text with LF line endings.
+///
+/// Scalars other than null stay text, positions have columns, and the last of duplicate keys applies.
+///
+/// # Errors
+/// The syntax is invalid, or a limit on nesting or aliases is exceeded.
+pub fn parse_untyped(start: &Position, text: &str) -> Result<(Vec<Node>, Vec<Diagnostic>)> {
+    let (source, mut report) = (Source { text: text.to_owned(), start: start.clone() }, Report::default());
+    let documents = parse_as(Dialect::Untyped, &source, &mut report)?;
+    Ok((documents, report.warnings.into_iter().collect()))
+}
+
+fn parse_as(dialect: Dialect, source: &Source, report: &mut Report) -> Result<Vec<Node>> {
     let mut text = source.text.clone();
     let mut reparsed_bytes = 0;
     loop {
@@ -25,13 +56,14 @@ pub fn parse(source: &Source, report: &mut Report) -> Result<Vec<Node>> {
             Ok(mut events) => {
                 trim_final_block(&text, &mut events);
                 let (events, anchors) = (events.into_iter(), BTreeMap::new());
-                return Builder { events, anchors, aliases: 0, start: &source.start, report }.documents();
+                return Builder { dialect, events, anchors, aliases: 0, start: &source.start, report }
+                    .documents();
             }
             Err(error) => error,
         };
         reparsed_bytes += text.len();
         if repair(&mut text, &error).is_none() || reparsed_bytes + text.len() > MAX_REPARSED_BYTES {
-            let at = source.start.on_line(error.marker().line());
+            let at = dialect.position(&source.start, error.marker());
             return Err(at.diagnostic(match error.info().contains("recursion limit") {
                 true => too_deep(),
                 false => format!("invalid YAML: {}{}", error.info(), whitespace_hint(&text)),
@@ -121,6 +153,7 @@ fn closing_quote(text: &str) -> Option<usize> {
 }
 
 struct Builder<'a> {
+    dialect: Dialect,
     events: std::vec::IntoIter<(Event<'a>, Span)>,
     anchors: BTreeMap<usize, Node>,
     aliases: usize,
@@ -142,7 +175,8 @@ impl Builder<'_> {
     /// The next node, or `None` at the end of a collection.
     fn node(&mut self, depth: usize) -> Result<Option<Node>> {
         let Some((event, span)) = self.events.next() else { return Ok(None) };
-        let at = self.start.on_line(span.start.line());
+        let at = self.dialect.position(self.start, &span.start);
+        let is_compose = self.dialect == Dialect::Compose;
         if depth > MAX_DEPTH {
             return Err(at.diagnostic(too_deep()));
         }
@@ -153,7 +187,10 @@ impl Builder<'_> {
                     None | Some("override") => style == ScalarStyle::Plain,
                     Some(suffix) => matches!(suffix, "int" | "float" | "bool" | "null"),
                 };
-                (if is_typed { plain_scalar(&text) } else { Value::from(&*text) }, anchor, tag)
+                let typed = is_typed
+                    .then(|| plain_scalar(&text))
+                    .filter(|it| is_compose || matches!(it, Value::Null));
+                (typed.unwrap_or_else(|| Value::from(&*text)), anchor, tag)
             }
             Event::SequenceStart(anchor, tag) => {
                 let items = std::iter::from_fn(|| self.node(depth + 1).transpose());
@@ -164,15 +201,16 @@ impl Builder<'_> {
         };
         let mut node = Node::new(&at, value);
         match tag.as_ref().map(|tag| tag.suffix.as_str()) {
-            Some("reset") => (node.tag, node.value) = (Some(Tag::Reset), Value::Null),
-            Some("override") => node.tag = Some(Tag::Override),
+            Some("binary") if !is_compose => node.tag = Some(Tag::Binary),
+            Some("reset") if is_compose => (node.tag, node.value) = (Some(Tag::Reset), Value::Null),
+            Some("override") if is_compose => node.tag = Some(Tag::Override),
             None | Some("str" | "int" | "float" | "bool" | "null" | "seq" | "map" | "merge") => {}
             Some(_) => {
                 self.report.warn(&at, "unknown YAML tag has no effect; quote a value that starts with !")
             }
         }
         if anchor != 0 {
-            self.report.charge(&at, node.size_bytes())?;
+            self.charge(&at, node.size_bytes())?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(Some(node))
@@ -185,11 +223,19 @@ impl Builder<'_> {
         }
         let node =
             self.anchors.get(&anchor).ok_or_else(|| at.diagnostic("alias is inside its own anchor"))?;
-        self.report.charge(at, node.size_bytes())?;
+        let node = node.clone();
+        self.charge(at, node.size_bytes())?;
         if depth + node.depth() > MAX_DEPTH {
             return Err(at.diagnostic(too_deep()));
         }
-        Ok(node.clone())
+        Ok(node)
+    }
+
+    fn charge(&mut self, at: &Position, bytes: usize) -> Result<()> {
+        self.report.charge(at, bytes).map_err(|error| match self.dialect {
+            Dialect::Compose => error,
+            Dialect::Untyped => at.diagnostic("the file is too large after expanding its aliases"),
+        })
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Map> {
@@ -198,6 +244,13 @@ impl Builder<'_> {
             let name = key.as_text().ok_or_else(|| key.diagnostic("a key must be a string; add quotes"))?;
             let value = Node { at: key.at.clone(), ..self.node(depth)?.unwrap_or_default() };
             if let Some(first) = map.insert(name.to_owned(), value) {
+                if self.dialect == Dialect::Untyped {
+                    self.report.warn(
+                        &first.at,
+                        format!("{name} has no effect: it is defined again on line {}", key.at.line),
+                    );
+                    continue;
+                }
                 return Err(
                     key.diagnostic(format!("key {name} is already defined on line {}", first.at.line))
                 );
