@@ -25,6 +25,7 @@ pub struct Config {
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum ConfigCommand {
+    Validate(super::validate::Validate),
     Show(Show),
     Set(Set),
     Unset(Unset),
@@ -111,6 +112,7 @@ fn seconds(text: &str) -> std::result::Result<u64, String> {
 impl Config {
     pub async fn run(self, target: &Target) -> Result {
         match self.command {
+            ConfigCommand::Validate(validate) => validate.run(),
             ConfigCommand::Show(show) => show.run(target).await,
             ConfigCommand::Set(Set { file, timeout, force, dry_run, yes, parameters }) => {
                 let files = file.iter().map(|pair| read_file(pair)).collect::<Result<_>>()?;

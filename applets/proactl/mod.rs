@@ -10,6 +10,7 @@ mod security;
 mod shell;
 mod target;
 mod update;
+mod validate;
 
 use std::process::ExitCode;
 
@@ -109,6 +110,7 @@ fn usage() -> Usage {
             "proactl cp 4f1d7c02:/etc/hosts .",
             "proactl disk usage -m 4f1d7c02",
             "proactl disk prune -m 4f1d7c02",
+            "proactl config validate user-data",
             "proactl config show -m 4f1d7c02",
             "proactl config set --all update.group=beta --file /etc/hosts=hosts",
             "proactl config unset --all update.group",
@@ -196,6 +198,7 @@ fn main(args: Vec<String>) -> ExitCode {
         "no-browser",
         "no-wait",
         "previous-boot",
+        "strict",
         "tty",
         "volumes",
         "yes",

@@ -1,0 +1,138 @@
+//! Partition tables and file systems in the machine configuration.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Result, reader::Field};
+
+/// Block devices, in the order of their creation. Devices are absolute paths, often below `/dev/disk`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Storage {
+    /// Disks to partition with GPT.
+    pub disks: Vec<Disk>,
+
+    /// File systems and swap areas.
+    pub filesystems: Vec<Filesystem>,
+}
+
+/// A disk and its partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Disk {
+    /// The device.
+    pub device: String,
+    /// Erase the partition table first.
+    pub wipe: bool,
+    /// The partitions.
+    pub partitions: Vec<Partition>,
+}
+
+/// An offset or size on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Extent {
+    /// Mebibytes.
+    Mib(u64),
+    /// Logical sectors.
+    Sectors(u64),
+    /// A share of the disk, from 1 to 100.
+    Percent(u64),
+}
+
+/// A GPT partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Partition {
+    /// The number, from 1. Default: the partition with this label, or the next free number.
+    pub number: Option<u32>,
+    /// The name.
+    pub label: Option<String>,
+    /// Default: the start of the largest free block.
+    pub start: Option<Extent>,
+    /// Default: as large as possible.
+    pub size: Option<Extent>,
+    /// Default: Linux file system data.
+    pub type_guid: Option<String>,
+    /// Default: random.
+    pub guid: Option<String>,
+    /// Replace or delete an existing partition that does not match.
+    pub wipe: bool,
+    /// The partition must not exist.
+    pub remove: bool,
+    /// Resize an existing partition that differs only in size.
+    pub resize: bool,
+}
+
+/// A file system to create, or to reuse if it matches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Filesystem {
+    /// The device.
+    pub device: String,
+    /// `ext4`, `xfs`, `btrfs`, `vfat`, `swap`, or `none` for no file system.
+    pub format: String,
+    /// Format the device even if it holds data.
+    pub wipe: bool,
+    /// The label.
+    pub label: Option<String>,
+    /// The UUID.
+    pub uuid: Option<String>,
+    /// Additional arguments for mkfs.
+    pub options: Vec<String>,
+    /// Where it is mounted while files are written. Permanent mounts are units or lines of `/etc/fstab`.
+    pub path: Option<String>,
+    /// The options of that mount.
+    pub mount_options: Vec<String>,
+}
+
+/// The formats, and the limits for their labels in bytes.
+const FORMATS: [(&str, usize); 6] =
+    [("ext4", 16), ("xfs", 12), ("btrfs", 255), ("vfat", 11), ("swap", 15), ("none", 0)];
+
+impl Storage {
+    pub(crate) fn add_filesystem(&mut self, field: &Field, filesystem: Filesystem) -> Result {
+        match self.filesystems.iter().find(|it| it.device == filesystem.device) {
+            Some(earlier) if *earlier == filesystem => {}
+            Some(earlier) => {
+                return Err(
+                    field.error(&format!("another file system is already defined on {}", earlier.device))
+                );
+            }
+            None => self.filesystems.push(filesystem),
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn format(field: &Field) -> Result<String> {
+    match field.required()? {
+        format if FORMATS.iter().any(|(name, _)| *name == format) => Ok(format.to_owned()),
+        _ => Err(field.error("expected ext4, xfs, btrfs, vfat or swap")),
+    }
+}
+
+pub(crate) fn label(field: &Field, format: &str) -> Result<Option<String>> {
+    let limit = FORMATS.iter().find(|(name, _)| *name == format).map_or(0, |(_, limit)| *limit);
+    field.convert(&format!("at most {limit} bytes for {format}"), |it| {
+        (it.len() <= limit).then(|| it.to_owned())
+    })
+}
+
+pub(crate) fn arguments(field: &Field) -> Result<Vec<String>> {
+    Ok(field.lines()?.into_iter().map(str::to_owned).collect())
+}
+
+pub(crate) fn is_guid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && text.bytes().all(|it| it == b'-' || it.is_ascii_hexdigit())
+}
+
+/// The device of a partition, or the disk itself for the number 0.
+pub(crate) fn partition_path(disk: &str, number: u32) -> String {
+    match number {
+        0 => disk.to_owned(),
+        _ if disk.starts_with("/dev/disk/") => format!("{disk}-part{number}"),
+        _ if disk.ends_with(|it: char| it.is_ascii_digit()) => format!("{disk}p{number}"),
+        _ => format!("{disk}{number}"),
+    }
+}
