@@ -15,6 +15,7 @@ pub mod log;
 pub mod machine;
 pub mod near;
 pub mod net;
+pub mod nic;
 pub mod notify;
 pub mod percent;
 pub mod random;

@@ -1,7 +1,7 @@
 //! The machine-wide settings: `proa.*` on the kernel command line.
 
 use crate::{
-    net,
+    net, nic,
     settings::{Program, checks, setting, switch},
 };
 use std::{io, net::IpAddr, path::PathBuf};
@@ -19,8 +19,13 @@ pub const MACHINE: Program = Program {
             "subnet in which each machine assigns itself an address, for networks without DHCP",
             checks::network,
         ),
-        setting("interface", "eth0", "network interface used for cluster traffic", checks::interface),
-        setting("dhcp", "", "use DHCP only on this interface; false disables DHCP", checks::interface),
+        setting(
+            "interface",
+            "eth0",
+            "name or MAC address of the interface for cluster traffic",
+            nic::check_selector,
+        ),
+        setting("dhcp", "", "use DHCP only on this interface; false disables DHCP", nic::check_selector),
         switch("plain", "false", "boot without local changes to files outside /var", checks::boolean),
         switch(
             "autologin",
@@ -61,6 +66,18 @@ pub const MACHINE: Program = Program {
             checks::any,
         ),
         setting(
+            "install-disk",
+            "",
+            "target of an unattended installation, such as /dev/sda (default: the first empty disk)",
+            checks::any,
+        ),
+        switch(
+            "install-overwrite",
+            "false",
+            "let an unattended installation erase the data on proa.install-disk",
+            checks::boolean,
+        ),
+        setting(
             "slot",
             "",
             "internal: the slot that this kernel was started for; set only by /init",
@@ -91,7 +108,11 @@ pub const MACHINE: Program = Program {
 pub fn advertised_address() -> io::Result<IpAddr> {
     let settings = MACHINE.settle_here(&[], &[]).ok();
     let value = |name| settings.as_ref().map_or("", |settings| settings.get(name));
-    Ok(net::choose(&net::locals()?, value("network").parse().ok(), value("interface")))
+    Ok(net::choose(
+        &net::locals()?,
+        value("network").parse().ok(),
+        nic::resolve(value("interface"), &nic::list()),
+    ))
 }
 
 /// Where this machine keeps its cluster's key, if it has one.

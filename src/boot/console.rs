@@ -1,12 +1,29 @@
 //! What `/init` tells: short lines on the console.
 
-use std::{fmt::Display, io::Write};
+use std::{fmt::Display, fs, io::Write, os::unix::fs::OpenOptionsExt};
 
-/// Writes one line that starts with `init: `.
+/// Writes one line that starts with `init: ` to every console and to the journal.
 ///
 /// A console that cannot be written to is no reason not to boot.
 pub fn say(line: impl Display) {
-    let _ = writeln!(std::io::stderr(), "init: {line}");
+    let line = format!("init: {line}\n");
+    let _ = std::io::stderr().write_all(line.as_bytes());
+    if std::process::id() != 1 {
+        return;
+    }
+    let write = |device: &str, text: &str| {
+        let mut options = fs::File::options();
+        let device = options
+            .write(true)
+            .custom_flags(libc::O_NOCTTY | libc::O_NONBLOCK)
+            .open(format!("/dev/{device}"));
+        let _ = device.and_then(|mut device| device.write_all(text.as_bytes()));
+    };
+    // Standard error is the last console.
+    let consoles = fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
+    consoles.split_whitespace().rev().skip(1).for_each(|console| write(console, &line));
+    // At this priority, the kernel does not print it again.
+    write("kmsg", &format!("<7>{line}"));
 }
 
 /// An error and its causes in one line.

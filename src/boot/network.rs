@@ -5,6 +5,7 @@ mod address;
 mod bond;
 mod files;
 mod ip;
+pub mod names;
 #[cfg(test)]
 mod tests;
 mod wanted;
@@ -14,11 +15,12 @@ use crate::{
     settings, units,
 };
 use files::{File, by_dhcp};
-use proa_base::{cmdline::Word, net::Local};
-use std::{
-    fs,
-    path::{Path, PathBuf},
+use proa_base::{
+    cmdline::Word,
+    net::Local,
+    nic::{self, Nic},
 };
+use std::{fs, path::Path};
 use wanted::{Kind, Wanted};
 
 /// Where files are written that hold until the machine restarts.
@@ -57,15 +59,26 @@ impl Network {
     /// Reads the words; and what is wrong with those that cannot be read, a line each. `locals`
     /// are the addresses that the kernel has given.
     pub fn read(words: &[Word], locals: &[Local]) -> (Self, Vec<String>) {
+        Self::read_with(words, locals, &nic::list())
+    }
+
+    fn read_with(words: &[Word], locals: &[Local], nics: &[Nic]) -> (Self, Vec<String>) {
+        let words = &names::resolve(words, nics);
         let cluster = settings::value(words, "interface");
         let (mut wanted, faults) = Wanted::read(words, cluster);
+        wanted.inherit_bond_macs(nics);
         if is_done(&wanted, locals) {
-            wanted = Wanted::default();
+            wanted = Wanted { hostname: wanted.hostname, ..Wanted::default() };
         }
         let has_address = locals.iter().any(|local| local.address.is_ipv4() && !local.address.is_loopback());
         let dhcp = settings::dhcp(words, has_address).map(str::to_owned);
         let others = settings::value(words, "dhcp").is_empty();
         (Self { wanted, dhcp, others }, faults)
+    }
+
+    /// The host name in `ip=`.
+    pub fn hostname(&self) -> Option<&str> {
+        self.wanted.hostname.as_deref()
     }
 
     /// Whether the words say how this interface gets its addresses.
@@ -103,7 +116,7 @@ impl Network {
             units::add("systemd-resolved.service")?;
         }
         let is_own = fs::read_dir(root.join(OWN)).is_ok_and(|mut files| files.next().is_some());
-        match self.way(cards(), is_own) {
+        match self.way(nic::list().len(), is_own) {
             Way::Done => Ok(()),
             Way::Client(name) => units::add_instance("dhcp", &name),
             Way::Networkd(files) => {
@@ -140,18 +153,6 @@ fn is_done(wanted: &Wanted, locals: &[Local]) -> bool {
             [address] => its.any(|local| local.address == address.ip()),
             _ => false,
         }
-}
-
-/// How many network cards there are: interfaces with a device behind them.
-fn cards() -> usize {
-    /// Source: linux/if_arp.h, `ARPHRD_ETHER`.
-    const ETHERNET: &str = "1";
-    let entries = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
-    let is_card = |path: &PathBuf| {
-        let kind = fs::read_to_string(path.join("type")).unwrap_or_default();
-        path.join("device").exists() && kind.trim() == ETHERNET
-    };
-    entries.map(|entry| entry.path()).filter(is_card).count()
 }
 
 /// What is wrong with words that ask for a network, a line each.

@@ -18,7 +18,7 @@ use crate::{
 };
 use proa_base::{
     cmdline::Word,
-    net,
+    net, nic,
     random::random,
     settings::{Program, review},
 };
@@ -61,6 +61,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
         console::say(format_args!("cannot stop the watchdog: {error}"));
     }
     review(known, words).iter().for_each(console::say);
+    network::names::apply(words);
     // What cannot be listed is asked for once more, which harms nobody.
     let (network, faults) = Network::read(words, &net::locals().unwrap_or_default());
     faults.iter().for_each(console::say);
@@ -83,7 +84,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     if let Err(error) = cluster_key::keep(&key_file, &in_new_root("boot")) {
         console::say_for_the_log(format_args!("cannot install the cluster key: {}", console::chain(&error)));
     }
-    let identity = identify()?;
+    let identity = identify(network.hostname())?;
     if let Identity::New(_) = identity {
         distinguish(&mut slots);
     }
@@ -137,7 +138,7 @@ fn begin_claim(words: &[Word], others: &network::Network) -> Option<Claiming> {
         console::say(console::chain(&error));
     }
     let network: net::Network = settings::value(words, "network").parse().ok()?;
-    let name = settings::value(words, "interface").to_owned();
+    let name = nic::resolve(settings::value(words, "interface"), &nic::list()).to_owned();
     if others.has(&name) {
         return None;
     }
@@ -194,11 +195,11 @@ fn write_attempt(record: &BootRecord) -> Result<(), MountError> {
 }
 
 /// Gives the machine its id and its name.
-fn identify() -> Result<Identity, StartError> {
+fn identify(hostname: Option<&str>) -> Result<Identity, StartError> {
     let folder = PathBuf::from(format!("{SYSROOT}/var/lib/proa"));
     let identity = identity::read_or_make(&folder, random)?;
     mounts::cover(&identity::path(&folder), Path::new(&format!("{SYSROOT}/etc/machine-id")))?;
-    let name = identity.id().hostname();
+    let name = hostname.map_or_else(|| identity.id().hostname(), str::to_owned);
     sys::set_hostname(&name).map_err(|source| StartError::System { action: "set the host name", source })?;
     let new = match identity {
         Identity::New(_) => " (first boot)",

@@ -170,6 +170,14 @@ fn file_system(path: &Path) -> io::Result<libc::statfs> {
     Ok(told)
 }
 
+/// Zeroes a range of a block device.
+pub fn zero(device: &File, offset: u64, bytes: u64) -> io::Result<()> {
+    /// Source: linux/fs.h.
+    const BLKZEROOUT: libc::Ioctl = 0x127f;
+    // SAFETY: the kernel reads two 64-bit numbers from the pointer.
+    check(unsafe { libc::ioctl(device.as_raw_fd(), BLKZEROOUT, [offset, bytes].as_ptr()) }).map(drop)
+}
+
 /// One network interface, asked by the ioctls of netdevice(7).
 pub struct Interface {
     socket: OwnedFd,
@@ -221,6 +229,13 @@ impl Interface {
         // SAFETY: the kernel filled this member.
         let bytes = unsafe { request.ifr_ifru.ifru_hwaddr.sa_data };
         Ok(std::array::from_fn(|at| bytes[at] as u8))
+    }
+
+    /// Changes its name.
+    pub fn rename(self, name: &str) -> io::Result<()> {
+        let mut request = self.request();
+        request.ifr_ifru.ifru_newname = Self::new(name)?.name;
+        self.ask(libc::SIOCSIFNAME, &mut request)
     }
 
     /// Turns it on.

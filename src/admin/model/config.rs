@@ -15,7 +15,7 @@ pub const MAX_FILES_BYTES: usize = 4 << 20;
 pub const MAX_TIMEOUT_S: u64 = 900;
 const MAX_PARAMETERS_BYTES: usize = 64 << 10;
 /// Network parameters. They can be repeated.
-const NETWORK: [&str; 5] = ["ip", "nameserver", "vlan", "bond", "rd.route"];
+const NETWORK: [&str; 6] = ["ip", "ifname", "nameserver", "vlan", "bond", "rd.route"];
 /// Parameters that could prevent the return to the previous settings, or that have their own command.
 const PROTECTED: [&str; 5] = ["proa.key", "proa.key-file", "proa.plain", "proa.slot", "proa.disk"];
 const PROTECTED_PATHS: [&str; 15] = [

@@ -1,6 +1,6 @@
 //! Addresses with their networks, and names of interfaces, as the words have them.
 
-use proa_base::settings::checks;
+use proa_base::nic;
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr},
@@ -81,7 +81,7 @@ fn class_prefix(ip: Ipv4Addr) -> u8 {
 pub fn name(text: &str) -> Result<&str, String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
     let is_name = !text.is_empty() && !text.starts_with('.') && text.chars().all(is_plain);
-    checks::interface(if is_name { text } else { "/" }).map(|()| text)
+    nic::check_selector(if is_name { text } else { "/" }).map(|()| text)
 }
 
 #[cfg(test)]

@@ -9,8 +9,11 @@ const MODES: [&str; 7] =
     ["balance-rr", "active-backup", "balance-xor", "broadcast", "802.3ad", "balance-tlb", "balance-alb"];
 
 /// Options of a word or a number, and their names in a file.
-const PLAIN: [(&str, &str); 6] = [
+const PLAIN: [(&str, &str); 9] = [
     ("ad_select", "AdSelect"),
+    ("arp_all_targets", "ARPAllTargets"),
+    ("arp_ip_target", "ARPIPTargets"),
+    ("arp_validate", "ARPValidate"),
     ("fail_over_mac", "FailOverMACPolicy"),
     ("lacp_rate", "LACPTransmitRate"),
     ("min_links", "MinLinks"),
@@ -19,8 +22,12 @@ const PLAIN: [(&str, &str); 6] = [
 ];
 
 /// Options of a time in ms.
-const TIMES: [(&str, &str); 3] =
-    [("downdelay", "DownDelaySec"), ("miimon", "MIIMonitorSec"), ("updelay", "UpDelaySec")];
+const TIMES: [(&str, &str); 4] = [
+    ("arp_interval", "ARPIntervalSec"),
+    ("downdelay", "DownDelaySec"),
+    ("miimon", "MIIMonitorSec"),
+    ("updelay", "UpDelaySec"),
+];
 
 /// The options of one bond.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +48,13 @@ impl Options {
         let mut options = Self { lines: Vec::new(), primary: None };
         let (mut mode, mut is_watched) = ("active-backup", false);
         for option in text.split([',', ';']).filter(|option| !option.is_empty()) {
-            let (key, value) = option.split_once('=').unwrap_or((option, ""));
+            // A bare address continues a list of ARP targets.
+            let bare = if option.parse::<std::net::Ipv4Addr>().is_ok() {
+                ("arp_ip_target", option)
+            } else {
+                (option, "")
+            };
+            let (key, value) = option.split_once('=').unwrap_or(bare);
             let known = |table: &[(&str, &'static str)]| {
                 table.iter().find(|(known, _)| *known == key).map(|(_, name)| *name)
             };
@@ -68,7 +81,7 @@ impl Options {
                 let ms: u32 =
                     value.parse().map_err(|_| format!("{key}={value}: expected a number of milliseconds"))?;
                 options.lines.push(format!("{name}={ms}ms"));
-                is_watched |= key == "miimon";
+                is_watched |= key == "miimon" || key == "arp_interval";
             } else {
                 return Err(format!("unknown option {key}"));
             }
@@ -97,7 +110,8 @@ mod tests {
             ("mode=7",                             Err("valid modes are")),
             ("mode",                               Err("bad option \"mode\"")),
             ("miimon=soon",                        Err("miimon=soon: expected a number of milliseconds")),
-            ("arp_interval=5",                     Err("unknown option arp_interval")),
+            ("arp_interval=5",                     Ok("Mode=active-backup ARPIntervalSec=5ms")),
+            ("speed=5",                            Err("unknown option speed")),
         ];
         for (text, want) in cases {
             match (Options::read(text), want) {

@@ -68,13 +68,15 @@ impl Wanted {
             let _ = write!(text, "\n[Route]\nGateway={gateway}\nGatewayOnLink=yes\n");
         }
         for route in &interface.routes {
-            let _ = write!(text, "\n[Route]\nDestination={}\nGateway={}\n", route.to, route.gateway);
+            let _ = write!(text, "\n[Route]\nDestination={}\n", route.to);
+            add(&mut text, "Gateway", route.gateway);
         }
-        match interface.asks {
-            Some(Asks::Dhcp4 | Asks::Dhcp) => text += DHCP,
+        if let Some(Asks::Dhcp4 | Asks::Dhcp) = interface.asks {
+            text += DHCP;
+        }
+        if let Some(Asks::Dhcp6 | Asks::Dhcp) = interface.asks {
             // Also where no router says that there is a server.
-            Some(Asks::Dhcp6) => text += "\n[DHCPv6]\nWithoutRA=solicit\n",
-            Some(Asks::Routers) | None => {}
+            text += "\n[DHCPv6]\nWithoutRA=solicit\n";
         }
         text
     }

@@ -18,11 +18,24 @@ pub enum Asks {
     Routers,
 }
 
+impl Asks {
+    /// Both methods together. Router advertisements are always accepted.
+    pub fn with(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Routers, only) | (only, Self::Routers) => only,
+            _ if self == other => self,
+            _ => Self::Dhcp,
+        }
+    }
+}
+
 /// What one such word says.
 #[derive(Debug, PartialEq, Eq)]
 pub struct IpWord<'a> {
     /// The interface, if it names one.
     pub interface: Option<&'a str>,
+    /// The machine's host name.
+    pub hostname: Option<&'a str>,
     /// Its address.
     pub address: Option<Address>,
     /// The way to everywhere else.
@@ -89,14 +102,18 @@ pub fn read(value: &str) -> Result<Option<IpWord<'_>>, String> {
         return Err(RIGHT.to_owned());
     }
     let rest = fields.get(7..).unwrap_or_default();
-    let has_mtu = rest.first().is_some_and(|first| first.parse::<u32>().is_ok());
+    let has_mtu =
+        rest.first().is_some_and(|first| first.parse::<u32>().is_ok() || first.is_empty() && rest.len() == 7);
     let (mtu, mac) = if has_mtu { mtu_and_mac(rest)? } else { (None, None) };
     // The kernel takes a third address, of a time server.
     let servers = if has_mtu { &[][..] } else { &rest[..rest.len().min(2)] };
     let servers = servers.iter().filter_map(|text| self::optional(text).transpose());
-    let is_kernels = address.is_none_or(|address| address.ip().is_ipv4()) && !has_mtu;
+    let is_kernels = address.is_none_or(|address| address.ip().is_ipv4())
+        && !has_mtu
+        && asks.is_none_or(|asks| asks == Asks::Dhcp4);
     Ok(Some(IpWord {
         interface: Some(field(5)).filter(|name| !name.is_empty()).map(name).transpose()?,
+        hostname: Some(field(4)).filter(|name| (1..=64).contains(&name.len())),
         address,
         gateway: optional(field(2))?,
         asks,
@@ -110,6 +127,7 @@ pub fn read(value: &str) -> Result<Option<IpWord<'_>>, String> {
 fn plain(asks: Option<Asks>) -> IpWord<'static> {
     IpWord {
         interface: None,
+        hostname: None,
         address: None,
         gateway: None,
         asks,
@@ -137,6 +155,10 @@ fn optional(text: &str) -> Result<Option<IpAddr>, String> {
 
 /// How an interface gets its address; `None` for by nobody.
 fn mode(text: &str) -> Result<Option<Asks>, String> {
+    if text.contains(',') {
+        let modes: Vec<_> = text.split(',').map(mode).collect::<Result<_, _>>()?;
+        return Ok(modes.into_iter().flatten().reduce(Asks::with));
+    }
     match text {
         "off" | "none" | "static" => Ok(None),
         "dhcp" | "on" | "any" | "both" => Ok(Some(Asks::Dhcp4)),

@@ -116,7 +116,7 @@ fn each_word_that_cannot_be_read_has_a_line() {
         ("vlan=eth0.0:eth0",                          "expected vlan=eth0.10:eth0"),
         ("vlan=eth0.10",                              "expected vlan=eth0.10:eth0"),
         ("vlan=5:5",                                  "expected vlan=eth0.10:eth0"),
-        ("bond=bond0",                                "expected bond=bond0:eth0,eth1:mode=active-backup"),
+        ("ifname=lan0",                               "expected ifname=lan0:52:54"),
         ("bond=bond0:eth0,bond0",                     "expected bond=bond0:eth0,eth1:mode=active-backup"),
         ("bond=bond0:eth0:mode=fast",                 "valid modes are balance-rr, "),
         ("rd.route=10.1.0.0/16",                      "expected rd.route=10.1.0.0/16:10.0.0.1:eth0"),
@@ -173,4 +173,33 @@ fn who_is_to_ask_does_so_beside_the_words() {
     let Way::Networkd(files) = network.way(2, false) else { panic!("networkd has the word") };
     let names: Vec<&str> = files.iter().map(|file| file.name.as_str()).collect();
     assert_eq!(names, ["50-eth0.network", "zz-default.network"]);
+}
+
+#[test]
+fn parameters_mean_what_they_mean_in_dracut() {
+    let nic = |index| Nic {
+        name: format!("eth{index}"),
+        mac: format!("02:00:00:00:0a:0{index}"),
+        driver: "igb".into(),
+    };
+    let read = |line: &str| Network::read_with(&cmdline::parse(line), &[], &[nic(0), nic(1)]);
+    #[rustfmt::skip]
+    let rows = [
+        ("ip=eth0:dhcp ip=eth0:dhcp6",                        "DHCP=yes"),
+        ("ip=eth0:dhcp,dhcp6",                                "DHCP=yes"),
+        ("ip=eth0:dhcp ip=eth0:auto6",                        "DHCP=ipv4"),
+        ("ip=02-00-00-00-0A-01:dhcp",                         "Name=eth1"),
+        ("proa.interface=02:00:00:00:0a:01 ip=10.0.0.5",      "Name=eth1"),
+        ("ip=10.0.0.5:::24::eth0:off::52:54:00:12:34:56",     "MACAddress=52:54:00:12:34:56"),
+        ("ip=eth0:dhcp rd.route=10.1.0.0/16::eth0",           "Destination=10.1.0.0/16 [DHCPv4]"),
+        ("bond=bond0",                                        "Name=eth1"),
+        ("bond=bond0:eth1,eth0",                              "MACAddress=02:00:00:00:0a:01"),
+        ("bond=bond0:eth0:arp_ip_target=10.0.0.1;10.0.0.2",   "ARPIPTargets=10.0.0.1 ARPIPTargets=10.0.0.2"),
+    ];
+    for (line, want) in rows {
+        let (network, faults) = read(line);
+        let files = flat(&network.wanted.files()).join(" ");
+        assert!(faults.is_empty() && files.contains(want), "{line}: {faults:?} {files}");
+    }
+    assert_eq!(read("ip=10.9.0.5:::24:node1:eth1:off").0.hostname(), Some("node1"));
 }

@@ -9,7 +9,7 @@ use super::{
     bond::Options,
     ip::{self, Asks},
 };
-use proa_base::cmdline::Word;
+use proa_base::{cmdline::Word, nic::Nic};
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// What an interface is made of.
@@ -39,8 +39,8 @@ pub enum Kind {
 pub struct Route {
     /// The network.
     pub to: Address,
-    /// The router.
-    pub gateway: IpAddr,
+    /// The router; `None` if the network is on the link.
+    pub gateway: Option<IpAddr>,
 }
 
 /// One interface as it is wanted.
@@ -69,6 +69,8 @@ pub struct Wanted {
     pub interfaces: BTreeMap<String, Interface>,
     /// Whom to ask for names.
     pub name_servers: Vec<IpAddr>,
+    /// The host name.
+    pub hostname: Option<String>,
     /// Whether the kernel alone, which reads the last `ip=` of its own line, did not do all of it.
     pub exceeds_kernel: bool,
 }
@@ -91,7 +93,8 @@ impl Wanted {
                 "vlan" => wanted.vlan(value),
                 "bond" => wanted.bond(value),
                 "rd.route" => wanted.route(value),
-                "bridge" | "ifname" | "team" => {
+                "ifname" => super::names::parse(value).map(drop),
+                "bridge" | "team" => {
                     Err("not supported as a kernel parameter; configure it in /etc/systemd/network, \
                          see systemd.network(5)"
                         .into())
@@ -102,6 +105,16 @@ impl Wanted {
         }
         wanted.complete();
         (wanted, faults)
+    }
+
+    /// Gives each bond its first member's MAC address, which DHCP reservations and switch filters know.
+    pub fn inherit_bond_macs(&mut self, nics: &[Nic]) {
+        for interface in self.interfaces.values_mut() {
+            if let (Kind::Bond { members, .. }, None) = (&interface.kind, &interface.mac) {
+                let first = members.iter().find_map(|member| nics.iter().find(|nic| nic.name == *member));
+                interface.mac = first.map(|nic| nic.mac.clone());
+            }
+        }
     }
 
     fn interface(&mut self, name: &str) -> &mut Interface {
@@ -118,9 +131,10 @@ impl Wanted {
             interface.gateways.retain(|known| known.is_ipv4() != gateway.is_ipv4());
             interface.gateways.push(gateway);
         }
-        interface.asks = word.asks.or(interface.asks);
+        interface.asks = word.asks.into_iter().chain(interface.asks).reduce(Asks::with);
         interface.mtu = word.mtu.or(interface.mtu);
         interface.mac = word.mac.or(interface.mac.take());
+        self.hostname = word.hostname.map(str::to_owned).or(self.hostname.take());
         self.exceeds_kernel |= word.exceeds_kernel;
         word.name_servers.into_iter().for_each(|server| self.add_name_server(server));
         Ok(())
@@ -161,8 +175,12 @@ impl Wanted {
         const RIGHT: &str = "expected bond=bond0:eth0,eth1:mode=active-backup";
         let mut fields = value.split(':');
         let own = name(fields.next().unwrap_or_default())?;
-        let members =
-            fields.next().unwrap_or_default().split(',').map(|member| name(member).map(str::to_owned));
+        let members = fields
+            .next()
+            .filter(|it| !it.is_empty())
+            .unwrap_or("eth0,eth1")
+            .split(',')
+            .map(|member| name(member).map(str::to_owned));
         let members = members.collect::<Result<Vec<String>, String>>().map_err(|_| RIGHT)?;
         let options = Options::read(fields.next().unwrap_or_default())?;
         let mtu = match fields.next() {
@@ -188,10 +206,11 @@ impl Wanted {
             [to, gateway, on] => (to, gateway, Some(on).filter(|on| !on.is_empty())),
             _ => return Err(RIGHT.to_owned()),
         };
-        let route =
-            Route { to: Address::read(to).ok_or(RIGHT)?, gateway: gateway.parse().map_err(|_| RIGHT)? };
-        let reaches =
-            |interface: &Interface| interface.addresses.iter().any(|own| own.reaches(route.gateway));
+        let gateway = Some(gateway).filter(|it| !it.is_empty()).map(str::parse).transpose();
+        let route = Route { to: Address::read(to).ok_or(RIGHT)?, gateway: gateway.map_err(|_| RIGHT)? };
+        let reaches = |interface: &Interface| {
+            interface.addresses.iter().any(|own| route.gateway.is_some_and(|it| own.reaches(it)))
+        };
         let found = match on {
             Some(on) => self.interfaces.get_mut(on),
             None => self.interfaces.values_mut().find(|interface| reaches(interface)),
