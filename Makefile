@@ -11,11 +11,13 @@
 #   make bench-network     benchmark the service network and HTTPS (PROXIES=directory with caddy and traefik)
 #   make profile           profile the store's CPU time under load
 #   make image             build build/proa.img, its kernel, initrd and SBOM
+#   make media             build the ISO, the qcow2 image and the network boot files in build/media
 #   make package           build build/proa.deb, build/proa.tar.zst and their checksums
 #   make units UNITS=DIR   run the unit files in DIR, with placeholder container images
 #   make stacks STACKS=DIR compare the Compose projects in DIR with docker-compose, and deploy them
 #   make updates           test good and bad updates, and power failures, in virtual machines
 #   make operations        test all of proactl's tasks on virtual machines
+#   make provisioning      test the installation media, disk controllers and user data in virtual machines
 #   make screenshots       regenerate the pictures of the dashboard
 #   make release           build and sign update payloads; publish them if OMAHA_SERVER is set
 #   make delta OLD=binary  print the size of a delta update from another binary
@@ -46,7 +48,7 @@ mostly_waiting = operations::
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian demo-images slow build image package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations screenshots quick test suite prove bench bench-store bench-services bench-network load profile clean
+.PHONY: help tools setup rocksdb kernel debian demo-images slow build image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test suite prove bench bench-store bench-services bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -74,7 +76,7 @@ demo-images: tools
 
 slow: setup rocksdb kernel
 
-differential clients cluster units stacks updates operations screenshots prove bench bench-store bench-services bench-network profile: setup
+differential clients cluster units stacks updates operations provisioning screenshots prove bench bench-store bench-services bench-network profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
@@ -82,6 +84,9 @@ build: rocksdb
 
 image: build kernel debian demo-images
 	@buildroot/image.sh $(release)/proa
+
+media: image
+	@buildroot/media.sh
 
 package: image
 	@buildroot/package.sh $(release)
@@ -163,6 +168,9 @@ updates: image
 operations: image
 	$(machine_test) --ignored operations::
 
+provisioning: media
+	$(machine_test) --ignored unattended:: kernel:: provisioning::
+
 screenshots: image
 	PROA_SCREENSHOTS=$(abspath docs/images) $(machine_test) operations::dashboard::
 
@@ -178,7 +186,7 @@ suite:
 	@buildroot/budget.sh $(release)/proa
 	@buildroot/payload-sizes.sh $(release)/proa
 
-prove: image
+prove: media
 	PROA_FUZZ_OPS=1000000 $(release_test) --test store -- --nocapture differential::
 	$(MAKE) simulation SIMULATION_S=3600
 	PROA_KILLS=200 PROA_WATCH_WRITES=1000000 PROA_QUOTA_MIB=512 PROA_MIGRATIONS=200 \

@@ -14,8 +14,8 @@ debian_security=$(mirror Debian-Security http://deb.debian.org/debian-security/)
 
 # What the image is made of.
 image_suites() {
-    echo "deb $debian trixie main"
-    echo "deb $debian_security trixie-security main"
+    echo "deb $debian trixie main non-free-firmware"
+    echo "deb $debian_security trixie-security main non-free-firmware"
 }
 
 # Gives apt the folder $1 for its own things and the lines of standard input as sources, and

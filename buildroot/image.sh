@@ -43,10 +43,10 @@ trap 'rm -rf "$work"' EXIT
 version=${PROA_VERSION:-$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)}
 
 # Sizes in MiB. The slots leave room for a container runtime.
-esp_start=1 esp_size=64
-slot_size=192 slot_a_start=65 slot_b_start=257
-state_start=449 state_size=512
-disk_size=962
+esp_start=1 esp_size=96
+slot_size=192 slot_a_start=97 slot_b_start=289
+state_start=481 state_size=512
+disk_size=994
 
 # What no boot may lack is built into the kernel.
 # `vsyscall`: programs built before 2012, as some images have, call the kernel there.
@@ -62,6 +62,7 @@ make_initrd() {
     local root=$work/initrd
     mkdir -p "$root"/{dev,proc,sys,run,sysroot}
     install -m 755 "$binary" "$root/init"
+    install -m 644 "$keys/keys.json" "$root"
     if [ $for_qemu = yes ]; then cp -r "$kernel/modules" "$root/modules"; fi
     find "$root" -exec touch -hd "@$SOURCE_DATE_EPOCH" {} +
     (cd "$root" && find . | LC_ALL=C sort | cpio --quiet -o -H newc -R 0:0 --reproducible) >"$out/initrd"

@@ -51,6 +51,8 @@ packages=(
     binutils kmod xz-utils zstd
     # the root file system and the disk image
     ca-certificates cpio debian-archive-keyring dosfstools e2fsprogs fdisk mmdebstrap mtools squashfs-tools uidmap
+    # the ISO and the qcow2 image
+    qemu-utils xorriso
     # the keys that payloads are signed with
     openssl
     # running it
@@ -61,7 +63,9 @@ packages=(
 if [ "${1:-}" = tests ]; then
     packages+=(
         # starting it as a real machine does
-        ovmf
+        ovmf dnsmasq-base ipxe-qemu
+        # the reference for the kernel configuration
+        linux-config-6.12
         # the bus that tests meet the daemons on, and the clients of others on it
         bsdutils dbus-daemon libglib2.0-bin systemd
         # what the tests compare with

@@ -29,6 +29,7 @@ const EXAMPLES: &[&str] = &[
     "proa-release rotate --trusted keys.json --key old.pk8 --new-key new.pk8 --key-set next.json -o signed.json",
     "proa-release sbom --root build/root --debian DIR --kernel DIR --version 1.1.0 -o sbom.spdx.json",
     "proa-release seal --version 1.1.0 slot",
+    "proa-release sign-image --key release.pk8 --trusted keys.json --disk-bytes 1042284544 -o proa.img.sig proa.img.zst",
 ];
 
 /// Build and sign OS releases.
@@ -50,6 +51,28 @@ enum Command {
     Rotate(Rotate),
     Sbom(Sbom),
     Seal(Seal),
+    SignImage(SignImage),
+}
+
+/// Sign a compressed disk image for the unattended installer.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "sign-image")]
+struct SignImage {
+    /// the compressed image
+    #[argh(positional)]
+    image: PathBuf,
+    /// its uncompressed size
+    #[argh(option)]
+    disk_bytes: u64,
+    /// a private release key
+    #[argh(option)]
+    key: Vec<PathBuf>,
+    /// the key set in the installer's initrd
+    #[argh(option)]
+    trusted: PathBuf,
+    /// the signature file to write
+    #[argh(option, short = 'o')]
+    output: PathBuf,
 }
 
 /// Write the partition table of a disk image. Specify each partition as START+LENGTH in MiB.
@@ -265,6 +288,11 @@ fn run(command: Command) -> Result<(), Error> {
         }
         Command::Rotate(arguments) => rotate(&arguments)?,
         Command::Sbom(arguments) => sbom(&arguments)?,
+        Command::SignImage(SignImage { image, disk_bytes, key, trusted, output }) => {
+            let keys: Vec<_> = key.iter().map(|path| keys::release_key(path)).collect::<Result<_, _>>()?;
+            let trusted = metadata::read_key_set(&trusted)?;
+            write(&output, metadata::sign_image(&image, disk_bytes, &keys, &trusted)?.as_bytes())?;
+        }
         Command::Seal(arguments) => println!("{}", seal::seal(&arguments.slot, &arguments.version)?),
     }
     Ok(())

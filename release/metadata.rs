@@ -10,7 +10,7 @@ use crate::{
 };
 use proa_update_model::{
     hash::Sha256,
-    metadata::{Envelope, KeySet, Origin, Payload, Release, ReleaseKey},
+    metadata::{Envelope, ImageManifest, KeySet, Origin, Payload, Release, ReleaseKey},
     payload::wire,
     verity,
     version::Version,
@@ -171,6 +171,22 @@ pub fn rotate(
     checked.map_err(|refusal| Error::Argument(format!("machines would reject the key set: {refusal}")))?;
     let json = envelope.render().map_err(|refusal| Error::Argument(refusal.to_string()))?;
     Ok((next, json))
+}
+
+/// The signature file of a compressed disk image.
+///
+/// # Errors
+/// The image cannot be read, or an installer with the `trusted` keys would reject the signature.
+pub fn sign_image(
+    image: &Path,
+    disk_bytes: u64,
+    keys: &[Ed25519KeyPair],
+    trusted: &KeySet,
+) -> Result<String, Error> {
+    let sha256 = Sha256::of(&fs::read(image).map_err(file("reading", image))?);
+    let envelope = signed(ImageManifest { sha256, disk_bytes }.render(), keys)?;
+    let checked = trusted.check(&envelope).and_then(|()| envelope.render());
+    checked.map_err(|refusal| Error::Argument(format!("the installer would reject the image: {refusal}")))
 }
 
 fn signed(bytes: Vec<u8>, keys: &[Ed25519KeyPair]) -> Result<Envelope, Error> {

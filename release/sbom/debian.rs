@@ -8,8 +8,8 @@ use std::{
 use super::{Component, KERNEL, entries, output};
 use crate::error::{Error, file};
 
-/// Packages that have files on the boot partition and none in the root file system.
-pub const BOOT_PARTITION: [&str; 3] = ["syslinux", "syslinux-common", "systemd-boot-efi"];
+/// Packages that have files on the boot partition or the ISO and none in the root file system.
+pub const BOOT_PARTITION: [&str; 4] = ["isolinux", "syslinux", "syslinux-common", "systemd-boot-efi"];
 
 /// Where `buildroot/debian.sh` saves each package's control fields and file list.
 const METADATA: &str = "var/lib/proa-packages";

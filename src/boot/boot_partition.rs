@@ -94,7 +94,7 @@ fn add_words(file: &Path) -> Result<(), StartError> {
 
 /// The lines with words, or what is wrong with them: what would change the meaning of the
 /// words behind them.
-fn lines(text: &str) -> impl Iterator<Item = Result<&str, String>> {
+pub fn lines(text: &str) -> impl Iterator<Item = Result<&str, String>> {
     // Some editors begin a file with this mark.
     let text = text.trim_start_matches('\u{feff}');
     let lines = (1..).zip(text.lines().map(str::trim));

@@ -47,6 +47,11 @@ fn taken_misspelt() -> PathBuf {
     Path::new(RUN_FOLDER).join("misspelt-key")
 }
 
+/// The key that was taken out of the command line under a misspelt name.
+pub fn misspelt() -> Option<String> {
+    fs::read_to_string(taken_misspelt()).ok().filter(|key| !key.trim().is_empty())
+}
+
 /// A command line, separated from the keys in it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Split {
@@ -117,9 +122,8 @@ pub fn of_next_start(kept: &Path, boot: &Path) -> Result<Option<Keys>, BadFile> 
 /// # Errors
 /// It cannot be written down.
 pub fn keep(kept: &Path, boot: &Path) -> Result<(), StartError> {
-    let misspelt = fs::read_to_string(taken_misspelt()).ok().filter(|key| !key.trim().is_empty());
     let is_first_boot = !identity::path(&in_new_root("var/lib/proa")).exists();
-    keep_one_of(kept, given(boot), misspelt, is_first_boot)
+    keep_one_of(kept, given(boot), misspelt(), is_first_boot)
 }
 
 fn keep_one_of(

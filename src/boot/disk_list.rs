@@ -33,9 +33,15 @@ pub fn disks() -> Vec<Disk> {
 }
 
 fn real(sys_block: &Path, dev: &Path) -> Vec<Disk> {
+    let is_optical = |disk: &Disk| disk.path().to_string_lossy().starts_with("/dev/sr");
     let is_real =
         |disk: &Disk| sys_block.join(disk.path().file_name().unwrap_or_default()).join("device").exists();
-    disk::list(sys_block, dev).into_iter().flatten().filter(is_real).collect()
+    disk::list(sys_block, dev)
+        .into_iter()
+        .flatten()
+        .filter(is_real)
+        .filter(|disk| !is_optical(disk))
+        .collect()
 }
 
 /// A table of these disks; `running` is the one that this system runs from.

@@ -20,11 +20,15 @@ use std::{
     io,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
+    process::Command,
 };
 
 /// The disk as the image has it, but for what is copied from the one that runs: its table,
 /// and an empty file system for `/var`. Its file has holes.
 const EMPTY_DISK: &str = "/usr/lib/proa/disk";
+
+/// The program that creates a UEFI boot entry.
+const BOOT_ENTRY: &str = "/usr/lib/proa/boot-entry";
 
 /// What the table takes at each end of a disk, and more.
 const EDGE_BYTES: usize = 1 << 20;
@@ -51,6 +55,18 @@ pub fn list_disks() -> String {
 fn running() -> Result<BootRecord, InstallError> {
     let record = fs::read(RECORD_PATH).map_err(InstallError::NotRunning)?;
     serde_json::from_slice(&record).map_err(|error| InstallError::NotRunning(error.into()))
+}
+
+/// File systems, tables and volumes have their descriptions at one end or the other.
+pub(crate) fn is_empty(disk: &Disk) -> io::Result<bool> {
+    let (device, mut bytes) = (File::open(disk.path())?, vec![0; EDGE_BYTES]);
+    for at in [0, disk.bytes().saturating_sub(EDGE_BYTES as u64)] {
+        device.read_exact_at(&mut bytes, at)?;
+        if bytes.iter().any(|byte| *byte != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// What is to be installed where.
@@ -98,7 +114,8 @@ impl Installation {
             });
         }
         let installation = Self { running, from, empty, to };
-        if !overwrite && !installation.is_empty()? {
+        installation.open()?;
+        if !overwrite && !is_empty(&installation.to).map_err(file("read", path))? {
             return Err(InstallError::NotEmpty(path.to_owned()));
         }
         Ok(installation)
@@ -112,19 +129,6 @@ impl Installation {
             io::ErrorKind::ResourceBusy => InstallError::InUse(path.to_owned()),
             _ => file("write to", path)(error),
         })
-    }
-
-    /// File systems, tables and volumes have their descriptions at one end or the other.
-    fn is_empty(&self) -> Result<bool, InstallError> {
-        let disk = self.open()?;
-        let mut bytes = vec![0; EDGE_BYTES];
-        for at in self.edges() {
-            disk.read_exact_at(&mut bytes, at).map_err(file("read", self.to.path()))?;
-            if bytes.iter().any(|byte| *byte != 0) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     fn edges(&self) -> [u64; 2] {
@@ -145,9 +149,12 @@ impl Installation {
         tell: impl Fn(&str),
     ) -> Result<(), InstallError> {
         tell(&format!("copying Proa {} to {}", self.running.version, self.to.path().display()));
+        // Keeps udev from rereading the partition table meanwhile.
+        let lock = File::open(self.to.path()).map_err(file("open", self.to.path()))?;
+        lock.lock().map_err(file("lock", self.to.path()))?;
         self.copy()?;
         tell("verifying the copy");
-        let finish = || {
+        let finish = || -> Result<(), InstallError> {
             let mut slots = self.write_table()?;
             if self.is_boot_copied() {
                 self.copy_boot_code()?;
@@ -161,7 +168,16 @@ impl Installation {
         finish().inspect_err(|_| {
             // The first error is the one to tell.
             let _ = self.open().and_then(|disk| self.clear(&disk));
-        })
+        })?;
+        if !self.is_boot_copied() {
+            tell(
+                "warning: this disk boots only with UEFI, because its sector size differs from the medium's",
+            );
+        }
+        if !Command::new(BOOT_ENTRY).arg(self.to.path()).status().is_ok_and(|status| status.success()) {
+            tell("warning: cannot create a UEFI boot entry; select the disk in the firmware's setup");
+        }
+        Ok(())
     }
 
     fn clear(&self, disk: &File) -> Result<(), InstallError> {

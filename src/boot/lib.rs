@@ -34,6 +34,7 @@ mod stage2;
 mod start;
 mod sys;
 mod time;
+mod unattended;
 mod units;
 mod watchdog;
 pub mod wipe;

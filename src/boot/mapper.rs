@@ -117,9 +117,19 @@ fn ask(request: Request, message: &mut Message) -> io::Result<()> {
 /// What the kernel says: a table that does not fit the device, or no
 /// device-mapper.
 pub fn make(name: &str, table: &DmTable) -> io::Result<PathBuf> {
+    create(name, DmTable::TARGET, READ_ONLY, table)
+}
+
+/// Makes a writable device of a byte range of `disk`, and returns its path.
+pub fn make_linear(name: &str, disk: &Path, offset: u64, bytes: u64) -> io::Result<PathBuf> {
+    let parameters = format!("{} {}", number_of(disk)?, offset / 512);
+    create(name, "linear", 0, &DmTable { sectors: bytes / 512, parameters })
+}
+
+fn create(name: &str, target: &str, flags: u32, table: &DmTable) -> io::Result<PathBuf> {
     let mut created = message(name)?;
     ask(Request::Create, &mut created)?;
-    let started = start(name, table);
+    let started = start(name, target, flags, table);
     if let Err(error) = started {
         // What was made is of no use; that it may stay is no second error.
         let _ = remove(name);
@@ -128,12 +138,13 @@ pub fn make(name: &str, table: &DmTable) -> io::Result<PathBuf> {
     Ok(PathBuf::from(format!("/dev/dm-{}", libc::minor(created.header.dev))))
 }
 
-fn start(name: &str, table: &DmTable) -> io::Result<()> {
+fn start(name: &str, target: &str, flags: u32, table: &DmTable) -> io::Result<()> {
     let mut load = message(name)?;
+    load.header.flags = flags;
     load.header.target_count = 1;
     load.target.length = table.sectors;
     load.target.next = (TARGET_BYTES + PARAMETERS_MOST) as u32;
-    put_text(&mut load.target.target_type, DmTable::TARGET)?;
+    put_text(&mut load.target.target_type, target)?;
     put_text(&mut load.parameters, &table.parameters)?;
     ask(Request::LoadTable, &mut load)?;
     ask(Request::Resume, &mut message(name)?)

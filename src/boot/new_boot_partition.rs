@@ -23,7 +23,7 @@ pub const BOOT: &str = "/boot";
 /// The program that makes the file system.
 const MKFS: &str = "/usr/sbin/mkfs.fat";
 
-/// How long a cluster is on any disk. A partition of 64 MiB has 16 000 of them, far from the
+/// How long a cluster is on any disk. A partition of 96 MiB has 24 000 of them, far from the
 /// numbers at which some firmware takes a FAT for one of another kind.
 const CLUSTER_BYTES: u32 = 4096;
 
@@ -55,7 +55,7 @@ pub fn write_own(device: &Path, words: Option<&str>, keys: Option<&Keys>) -> Res
     with_mounted(device, |folder| put(folder, words, keys))
 }
 
-fn put(folder: &Path, words: Option<&str>, keys: Option<&Keys>) -> Result<(), InstallError> {
+pub fn put(folder: &Path, words: Option<&str>, keys: Option<&Keys>) -> Result<(), InstallError> {
     let (path, key) = (folder.join(WORDS_FILE), folder.join(cluster_key::FILE));
     let copied = fs::read(&path).map(|bytes| decode_any(&bytes)).unwrap_or_default();
     // One among the copied words would be stronger than the file.
@@ -96,7 +96,7 @@ fn write(path: &Path, text: &str) -> Result<(), InstallError> {
     write().map_err(file("write", path))
 }
 
-fn with_mounted(
+pub fn with_mounted(
     device: &Path,
     work: impl FnOnce(&Path) -> Result<(), InstallError>,
 ) -> Result<(), InstallError> {

@@ -7,7 +7,7 @@ use crate::{
     error::{StartError, cannot},
     kernel, mapper, modules,
     mounts::{self, RUN_FOLDER, SYSROOT, in_new_root},
-    sys, watchdog,
+    sys, unattended, watchdog,
 };
 use proa_base::cmdline::{self, Word};
 use proa_update_disk::Slots;
@@ -50,7 +50,7 @@ pub fn start(began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartE
     add_words_of_qemu();
     *words = command_line();
 
-    let disks = disks::wait(words)?;
+    let disks = find_or_install(words)?;
     let take_over = arm_watchdog(words);
     // The kernel before this one may have chosen the slot and spent its try.
     let chosen = cmdline::last(words, kernel::SLOT_WORD);
@@ -70,6 +70,17 @@ pub fn start(began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartE
         why.extend(slots.explain().iter().map(|line| format!("{disk}: {line}")));
     }
     Err(StartError::NoSlot { why })
+}
+
+/// The disks with Proa. An installation starts only after slow controllers have had their time.
+fn find_or_install(words: &[Word]) -> Result<Vec<Slots>, StartError> {
+    let found = disks::wait(words);
+    let may_install = found.is_err()
+        && [kernel::SLOT_WORD, "proa.disk"].iter().all(|key| cmdline::last(words, key).is_none());
+    if may_install && unattended::run().map_err(|error| StartError::Unattended(console::chain(&*error)))? {
+        return disks::wait(words);
+    }
+    found
 }
 
 /// The console may be one that the kernel could not open for us.

@@ -5,7 +5,6 @@
 use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -18,10 +17,8 @@ use crate::{console, mounts::in_new_root, sys, watchdog};
 
 /// The request. It names the state partition, so that a copy on another disk has no effect.
 pub const REQUEST_FILE: &str = "/boot/wipe.txt";
-/// Source: linux/fs.h.
-const BLKZEROOUT: libc::Ioctl = 0x127f;
-/// The protective MBR and the GPT header, with sectors of up to 4096 bytes.
-const TABLE_BYTES: usize = 8192;
+/// The protective MBR, the GPT header and its entries, with sectors of up to 4096 bytes.
+const TABLE_BYTES: usize = 32 << 10;
 
 /// The content of [`REQUEST_FILE`] for the disk that this machine has booted from.
 ///
@@ -65,11 +62,8 @@ pub(crate) fn run(slots: &Slots) -> Result<Infallible, StartError> {
 
 fn zero(path: &Path) -> io::Result<()> {
     let mut device = File::options().write(true).open(path)?;
-    let range = [0, device.seek(SeekFrom::End(0))?];
-    // SAFETY: the kernel reads two 64-bit numbers from the pointer.
-    if unsafe { libc::ioctl(device.as_raw_fd(), BLKZEROOUT, range.as_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let bytes = device.seek(SeekFrom::End(0))?;
+    sys::zero(&device, 0, bytes)?;
     device.sync_all()
 }
 

@@ -22,10 +22,12 @@
 //! The Update Framework, version 1.0, sections 4.3 and 5.3.
 
 mod envelope;
+mod image;
 mod keys;
 mod release;
 
 pub use envelope::{Envelope, Signature};
+pub use image::ImageManifest;
 pub use keys::{KeyId, KeySet, ReleaseKey};
 pub use release::{Origin, Payload, Release};
 
