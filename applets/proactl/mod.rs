@@ -3,6 +3,7 @@
 mod backup;
 mod config;
 mod context;
+mod init;
 mod inspect;
 mod output;
 mod power;
@@ -65,6 +66,7 @@ struct Proactl {
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum Command {
+    Init(init::Init),
     Context(context::Context),
     Discover(context::Discover),
     Status(inspect::Status),
@@ -94,6 +96,7 @@ fn usage() -> Usage {
     let notes = vec!["Contexts are stored in ~/.config/proa, or in $PROA_CONFIG_DIR.".to_owned()];
     Usage { is_global: true, notes, statuses: STATUSES, ..proa_base::usage::of::<Proactl>(APPLET.name) }
         .with_examples(&[
+            "proactl init prod --ssh-key id_ed25519.pub --image proa.iso",
             "proactl context add prod --endpoints 10.0.0.11,10.0.0.12 --key-file key.txt",
             "proactl context use prod",
             "proactl context list",
@@ -226,6 +229,7 @@ async fn run(
         Command::Doctor(it) => return it.run(target).await,
         Command::Shell(it) => return it.run(target).await,
         Command::Exec(it) => return it.run(target).await,
+        Command::Init(it) => it.run(target),
         Command::Discover(it) => it.run(target),
         Command::Context(it) => it.run(target).await,
         Command::Status(it) => it.run(target).await,

@@ -12,6 +12,7 @@ pub mod contexts;
 pub mod dashboard;
 mod error;
 pub mod identity;
+pub mod init;
 pub mod observe;
 mod pause;
 pub mod power;

@@ -1,0 +1,75 @@
+//! `proactl init`.
+
+use std::path::{Path, PathBuf};
+
+use argh::{ArgsInfo, FromArgs};
+use proa_admin_client::{About, Result, init};
+
+use super::target::Target;
+
+/// Create a new cluster's key, an operator's identity, user data for its machines, and preconfigured images.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "init")]
+pub struct Init {
+    /// number of store members; the cluster forms when this many machines run (default: 3)
+    #[argh(option)]
+    size: Option<u8>,
+    /// a kernel parameter for all machines
+    #[argh(option, arg_name = "key=value")]
+    set: Vec<String>,
+    /// a file with SSH public keys for the user core
+    #[argh(option, arg_name = "file")]
+    ssh_key: Vec<PathBuf>,
+    /// a raw, qcow2 or ISO image to copy and preconfigure
+    #[argh(option, arg_name = "file")]
+    image: Vec<PathBuf>,
+    /// where to write the files (default: the cluster's name)
+    #[argh(option)]
+    directory: Option<PathBuf>,
+    /// name of the cluster and its context
+    #[argh(positional)]
+    name: String,
+}
+
+impl Init {
+    pub fn run(self, target: &Target) -> Result {
+        target.reject_selection()?;
+        let Self { size, set: mut parameters, ssh_key, image: images, directory, name } = self;
+        if !(1..=32).contains(&name.len()) || !name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+        {
+            return Err(format!(
+                "invalid cluster name {name:?}: expected up to 32 letters, digits and dashes"
+            )
+            .into());
+        }
+        let is_default = size.is_none() && parameters.is_empty() && ssh_key.is_empty();
+        let is_bootstrap =
+            |it: &String| it.starts_with("etcd.discovery") || it.starts_with("etcd.initial-cluster=");
+        match (parameters.iter().find(|it| is_bootstrap(it)), size) {
+            (Some(parameter), Some(_)) => {
+                return Err(format!("--size conflicts with --set {parameter}").into());
+            }
+            (Some(_), None) => {}
+            (None, _) => {
+                parameters.insert(0, format!("etcd.discovery=lan://{name}?size={}", size.unwrap_or(3)))
+            }
+        }
+        let ssh_keys = ssh_key.iter().map(|path| public_keys(path)).collect::<Result<Vec<_>>>()?.concat();
+        let (directory, endpoints) =
+            (directory.unwrap_or_else(|| name.clone().into()), target.endpoints()?.unwrap_or_default());
+        init::Init { name, directory, endpoints, parameters, ssh_keys, is_default, images }.run(|_, _| Ok(()))
+    }
+}
+
+fn public_keys(path: &Path) -> Result<Vec<String>> {
+    let text = proa_base::text::decode_any(&std::fs::read(path).about(path.display())?);
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let keys: Vec<String> = lines.map(str::to_owned).collect();
+    // The base64 of every key starts with the 32-bit length of its type.
+    if keys.is_empty() || !keys.iter().all(|key| key.contains(" AAAA")) {
+        return Err(
+            format!("{}: expected OpenSSH public keys, as in ~/.ssh/id_ed25519.pub", path.display()).into()
+        );
+    }
+    Ok(keys)
+}
