@@ -129,7 +129,7 @@ impl Publisher {
 }
 
 /// The tool beside the released binary.
-fn tool() -> Command {
+pub fn tool() -> Command {
     let path = env::var("PROA_RELEASE_TOOL")
         .unwrap_or_else(|_| "target/x86_64-unknown-linux-gnu/release/proa-release".into());
     Command::new(path)

@@ -1,0 +1,36 @@
+//! `proactl init`.
+
+use proa_test_support::operator::Operator;
+use proa_test_support::prerequisites::{has_image, image_dir};
+
+#[test]
+fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
+    if !has_image() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let operator = Operator::new(home.path());
+    std::os::unix::fs::symlink(image_dir().canonicalize().unwrap(), home.path().join("my build")).unwrap();
+    operator.run("ssh-keygen -q -t ed25519 -N '' -C 'a: \"b\" #c' -f id; qemu-img convert -O qcow2 'my build/proa.img' a,b");
+    #[rustfmt::skip]
+    let refusals = [
+        ("../prod",                 "invalid cluster name"),
+        ("prod --ssh-key id",       "expected OpenSSH public keys"),
+        ("prod --image id",         "expected proa.img"),
+        ("prod --set fleet.lisen=", "fleet.lisen"),
+        ("prod --size 0",           "size"),
+    ];
+    for (arguments, error) in refusals {
+        operator.expect_error(&format!("proactl init {arguments}"), error);
+    }
+    operator.run("test ! -e prod; proactl init prod --ssh-key id.pub; echo 'timezone: UTC' >>prod/user-data; cp -r prod old");
+    operator.expect("proactl config validate --json prod/user-data", r#"a: \"b\" #c"#);
+    operator.expect_error("proactl init prod --size 5", "user-data exists and differs");
+    operator.expect_error("proactl init prod --directory other", "the context prod exists");
+    operator.run(
+        "proactl init prod --image 'my build/proa.img.zst' --image a,b; qemu-img convert prod/proa.qcow2 raw",
+    );
+    operator.expect_error("proactl init prod --image 'my build/proa.img'", "proa.img exists");
+    operator.run("for i in raw prod/proa.img; do for f in key.txt user-data; do mtype -i $i@@1M ::/$f | cmp - old/$f; done; done");
+    assert_eq!(operator.run("stat -c %a prod/* .config/proa/prod.identity | sort -u"), "600");
+}

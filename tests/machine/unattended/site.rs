@@ -1,0 +1,112 @@
+//! An isolated LAN with an operator's computer, a registry, an optional boot server, and QEMU machines.
+
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Child;
+use std::sync::Mutex;
+
+use proa_qemu::{Accel, Image, registry, spawn::spawn};
+use proa_test_support::console::Machine;
+use proa_test_support::namespaces::{GATEWAY, Network, run};
+use proa_test_support::operator::Operator;
+use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir, missing};
+
+/// QEMU's arguments for a CD drive with `FILE` in it.
+pub const CDROM: &str = "-drive file=FILE,format=raw,if=none,id=cd,media=cdrom -device ide-cd,drive=cd";
+
+pub struct Site {
+    pub operator: Operator,
+    accel: Accel,
+    servers: Mutex<Vec<Child>>,
+    _home: tempfile::TempDir,
+}
+
+impl Site {
+    /// Runs `proactl init prod` with these flags. With `--image`, there is also a DHCP server.
+    pub fn start(flags: &str) -> Option<Self> {
+        let has_media = || image_dir().join("media/proa.iso").exists() || missing("`make media`");
+        if !has_image() || !has_media() || !as_root_in_namespaces() {
+            return None;
+        }
+        let (home, image) = (tempfile::tempdir().unwrap(), image_dir().canonicalize().unwrap());
+        Network::new(0);
+        run("for n in 1 2 3; do ip tuntap add tap$n mode tap; ip link set tap$n master br0 up; done");
+        let listener = TcpListener::bind((GATEWAY, 0)).unwrap();
+        registry::serve(&listener, &image.join("demo-images")).unwrap();
+        let mirror = registry::with_mirror("", listener.local_addr().unwrap());
+        let operator = Operator::new(home.path());
+        std::os::unix::fs::symlink(image.join("media"), home.path().join("media")).unwrap();
+        run(&format!("cp -R buildroot/demo '{}'", home.path().display()));
+        operator.run(&format!(
+            "proactl init prod --endpoints 10.99.0.1,10.99.0.2 --set proa.ntp=false --set {mirror} {flags}"
+        ));
+        let accel = Accel::find(&Image::open(&image).unwrap(), home.path()).unwrap();
+        let site = Self { operator, accel, servers: Mutex::default(), _home: home };
+        if flags.contains("--image") {
+            site.serve("");
+        }
+        Some(site)
+    }
+
+    /// Starts DHCP and HTTP servers after running `prepare`; the URL of the directory `www`.
+    pub fn serve(&self, prepare: &str) -> String {
+        let url = format!("http://{GATEWAY}");
+        self.operator.run(&format!("cp -r media/pxe www; {prepare}"));
+        let hosts = [1, 2, 3]
+            .map(|number| format!("--dhcp-host=bc:24:11:00:00:0{number},10.99.0.{number}"))
+            .join(" ");
+        let dnsmasq = format!(
+            "dnsmasq -d -C /dev/null --port=0 --leasefile-ro --dhcp-range=10.99.0.0,static {hosts} \
+             --dhcp-boot={url}/prod.ipxe"
+        );
+        for server in [&dnsmasq, "python3 -m http.server -d www 80"] {
+            let command = self.operator.command(&format!("exec {server} >>servers.log 2>&1"));
+            self.servers.lock().unwrap().push(spawn(command, None).unwrap());
+        }
+        self.operator.wait_for(&format!("curl -s {url}/boot.ipxe"), &["#!ipxe"]);
+        url
+    }
+
+    pub fn set_boot_parameters(&self, parameters: &str) {
+        self.operator
+            .write("www/prod.ipxe", &format!("#!ipxe\nset proa-parameters {parameters}\nchain boot.ipxe\n"));
+    }
+
+    /// Starts a machine with the disk `NUMBER.disk`. `HOME` in QEMU's `arguments` is the operator's directory.
+    pub fn power_on(&self, number: usize, format: &str, arguments: &str) -> Machine {
+        let arguments = format!(
+            "-drive file=HOME/{number}.disk,format={format},if=virtio,cache=unsafe \
+             -netdev tap,id=lan,ifname=tap{number},script=no,downscript=no \
+             -device virtio-net-pci,netdev=lan,mac=bc:24:11:00:00:0{number} {arguments}"
+        )
+        .replace("HOME", self.operator.home.to_str().unwrap());
+        Machine::with(self.accel, &[], Path::new(""), &[], &arguments.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// Checks that three machines form an authenticated cluster, and deploys the demo.
+    pub fn run_application(&self) {
+        let operator = &self.operator;
+        operator.wait_for(
+            "fleetctl list-machines --no-legend 2>/dev/null",
+            &["10.99.0.1", "10.99.0.2", "10.99.0.3"],
+        );
+        operator.wait_for(
+            "etcdctl member list",
+            &["https://10.99.0.1:2380", "https://10.99.0.2:2380", "https://10.99.0.3:2380"],
+        );
+        operator.expect_error("curl -fsSk https://10.99.0.1:2379/v2/keys", "curl:");
+        operator.run("fleetctl up demo/compose.yaml");
+        for number in 1..=3 {
+            operator.wait_for(&format!("curl -sm 10 http://10.99.0.{number}:8080/"), &["Hello"]);
+        }
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        for server in self.servers.get_mut().unwrap() {
+            // It may have exited already.
+            let _ = server.kill().and_then(|()| server.wait());
+        }
+    }
+}
