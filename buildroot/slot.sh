@@ -45,7 +45,7 @@ usr/lib/os-release -200
 usr/bin/proa -300
 ENDFILE
 # Installed machines cannot enlarge their slots, so files that are rarely read or changed are compressed.
-rarely_used='subpathname(usr/share/licenses)'
+rarely_used='subpathname(usr/share/licenses) || subpathname(usr/lib/firmware)'
 for program in btrfs mdadm mkfs.btrfs mkfs.xfs qemu-ga xfs_repair; do rarely_used+=" || pathname(usr/bin/$program)"; done
 rm -f "$out" "$out.part"
 mksquashfs "$tree" "$out.part" -quiet -no-progress -all-root -noappend -no-xattrs -no-exports \
