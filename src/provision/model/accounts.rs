@@ -83,7 +83,7 @@ pub fn optional_password(user: &mut User, field: &Field) -> Result {
 /// Adds public keys, of which one string may hold several lines.
 pub fn ssh_keys(keys: &mut Vec<String>, field: &Field) -> Result {
     for item in field.items() {
-        let text = item.text()?.unwrap_or_default().replace('\t', " ");
+        let text = item.text()?.unwrap_or_default().replace(['\t', '\u{a0}'], " ");
         for line in text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#')) {
             if line.contains("PRIVATE KEY-----") || line.contains(char::is_control) {
                 return Err(item.error("expected a public key, as in id_ed25519.pub"));

@@ -145,7 +145,7 @@ pub struct Addresses {
     pub public_ipv6: Option<Ipv6Addr>,
 }
 
-const VARIABLES: [&str; 4] = ["$private_ipv4", "$public_ipv4", "$private_ipv6", "$public_ipv6"];
+pub(crate) const VARIABLES: [&str; 4] = ["$private_ipv4", "$public_ipv4", "$private_ipv6", "$public_ipv6"];
 
 /// Whether `text` contains an address variable.
 pub fn has_variables(text: &str) -> bool {

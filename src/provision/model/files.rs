@@ -1,6 +1,6 @@
 //! Validates paths and adds files, directories and links to the configuration.
 
-use crate::{Content, Entry, Kind, Result, builder::Builder, reader::Field};
+use crate::{Content, Entry, Kind, Result, builder::Builder, reader::Field, units};
 
 /// The limit for all inline contents after decompression.
 pub const MAX_CONTENT_BYTES: usize = proa_admin_model::config::MAX_FILES_BYTES;
@@ -16,7 +16,8 @@ const FOREIGN_BOOT: &str = "/boot /oem /usr/share/oem";
 const PROTECTED: &str = "/bin /dev /lib /lib64 /proc /sbin /sys /usr /etc/machine-id /var/lib/proa/config \
     /var/lib/proa/key /var/lib/proa/machine-id /var/lib/proa/top";
 /// Paths that nothing on Proa reads.
-const UNREAD: [(&str, &str); 9] = [
+const UNREAD: [(&str, &str); 10] = [
+    ("/etc/docker/daemon.json", "use docker.registry-mirror and docker.insecure-registry"),
     ("/etc/zincati", "Proa has no Zincati; use the update settings"),
     (
         "/etc/NetworkManager /etc/netplan /etc/network /etc/sysconfig/network-scripts",
@@ -76,6 +77,9 @@ impl Builder<'_> {
             && let Some((_, zone)) = target.split_once("usr/share/zoneinfo/")
         {
             return self.set(field, "proa.timezone", zone);
+        }
+        if path.strip_prefix("/etc/systemd/system/").is_some_and(|it| !units::review(field, it, &entry)) {
+            return Ok(());
         }
         self.check_parents(field, &path, &entry)?;
         if let Some((_, reason)) = UNREAD.iter().find(|(paths, _)| is_below(&path, paths)) {

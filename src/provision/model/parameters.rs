@@ -70,9 +70,15 @@ impl Builder<'_> {
     }
 }
 
+/// Keys have a checksum, so no other text is mistaken for one.
+pub fn has_cluster_key(text: &str) -> bool {
+    text.len() <= MAX_PARAMETERS_BYTES
+        && text.split(['=', ':', '"', ' ']).any(|part| part.parse::<Keys>().is_ok())
+}
+
 /// A cluster key under a misspelled name would be public, and the machine unauthenticated.
 pub fn refuse_stray_key(field: &Field, parameter: &str) -> Result {
-    match parameter.split(['=', ':', '"', ' ']).any(|part| part.parse::<Keys>().is_ok()) {
+    match has_cluster_key(parameter) {
         true => Err(field.error("only proa.key can contain a cluster key")),
         false => Ok(()),
     }

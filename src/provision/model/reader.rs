@@ -10,6 +10,8 @@ use proa_compose::{Diagnostic, Node, Position, Tag, Value};
 
 use crate::Result;
 
+/// The limit for any value except a file's content, a script or a key.
+const MAX_LINE_BYTES: usize = 16 << 10;
 /// Longer keys are truncated in messages.
 const MAX_KEY_CHARS: usize = 64;
 /// Spelling suggestions are slow, so only the first warnings get one.
@@ -55,6 +57,12 @@ fn is_same_key(one: &str, other: &str) -> bool {
     one.eq(other)
 }
 
+/// Ignoring such a value would start the machine without authentication.
+fn has_cluster_key(node: &Node) -> bool {
+    node.as_text().is_some_and(crate::parameters::has_cluster_key)
+        || node.items().iter().chain(node.entries().map(|(_, it)| it)).any(has_cluster_key)
+}
+
 pub fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "y" | "on" | "1" => Some(true),
@@ -96,6 +104,11 @@ impl<'a> Field<'a> {
         let usage =
             self.node.and_then(|node| self.ledger.visited.borrow_mut().remove(&std::ptr::from_ref(node)));
         match usage {
+            None if self.node.is_some_and(has_cluster_key) => {
+                return Err(
+                    self.error("unknown key that contains a cluster key; check its spelling and indentation")
+                );
+            }
             None => self.report_unknown(known),
             Some(usage) if usage.consumed || !self.is_set() => {}
             Some(usage) if !usage.keys.is_empty() && !self.is_map() => {
@@ -211,6 +224,9 @@ impl<'a> Field<'a> {
         match self.text()?.map(str::trim) {
             Some(text) if text.contains(char::is_control) || text.ends_with('\\') => {
                 Err(self.error("expected one line without control characters or a final backslash"))
+            }
+            Some(text) if text.len() > MAX_LINE_BYTES => {
+                Err(self.error(&format!("expected at most {MAX_LINE_BYTES} bytes")))
             }
             text => Ok(text),
         }

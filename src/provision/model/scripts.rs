@@ -28,8 +28,12 @@ pub fn quote(word: &str) -> String {
 
 /// Text that was not necessarily written for CoreOS, so that `$public_ipv4` may be its own shell variable.
 pub fn content(text: &str) -> Content {
-    let assigns =
-        ["private_ipv4=", "public_ipv4=", "private_ipv6=", "public_ipv6="].iter().any(|it| text.contains(it));
+    let assigns = text.lines().any(|line| {
+        let mut targets = line.split_whitespace().filter_map(|word| word.split_once('='));
+        targets.any(|(name, value)| {
+            crate::config::VARIABLES.iter().any(|it| it[1..] == *name && !value.contains(it))
+        })
+    });
     if assigns { Content::inline(text) } else { Content::template(text) }
 }
 

@@ -87,6 +87,10 @@ pub fn started_etcd<'a>(units: &Field<'a>) -> Option<&'a str> {
 pub fn translate(builder: &mut Builder, units: &Field, render: Render) -> Result {
     let etcd = started_etcd(units);
     for unit in units.items() {
+        if unit.is_map() && !unit.get("name").is_set() {
+            unit.ignore("the unit has no name; check for an extra hyphen");
+            continue;
+        }
         let name = file_name(&unit.get("name"))?;
         let name = if name.contains('.') { name.to_owned() } else { format!("{name}.service") };
         let kind = name.rsplit('.').next().unwrap_or_default();
@@ -118,8 +122,6 @@ fn add_files(builder: &mut Builder, unit: &Field, directory: &str, name: &str, r
     if unit.get("mask").is_on()? {
         content.ignore("the unit is masked");
         builder.add_entry(unit, &path, Entry::new(Kind::Symlink("/dev/null".to_owned())))?;
-    } else if EMULATED.contains(&name) {
-        content.ignore(&format!("Proa's {name} runs a different program and cannot be replaced"));
     } else if content.is_set() {
         files.push((content, path));
     }
@@ -128,29 +130,34 @@ fn add_files(builder: &mut Builder, unit: &Field, directory: &str, name: &str, r
         if !file.ends_with(".conf") {
             drop_in.warn("it is written but has no effect: the name of a drop-in must end in .conf");
         }
-        if EMULATED.contains(&name)
-            && values(content.peek().unwrap_or_default(), "ExecStart").next().is_some()
-        {
-            drop_in
-                .ignore(&format!("Proa's {name} runs a different program, so ExecStart= cannot be replaced"));
-        } else {
-            files.push((content, format!("{directory}/{name}.d/{file}")));
-        }
+        files.push((content, format!("{directory}/{name}.d/{file}")));
     }
     for (field, path) in files {
         let mut text = field.text()?.unwrap_or_default().to_owned();
         if canonical == ETCD {
             text = ETCD_PROGRAMS.iter().fold(text, |text, old| text.replace(old, "=/usr/bin/etcd"));
         }
-        review(&field, name, &text);
+
         let content = builder.charge(&field, render(&text))?;
         builder.add_entry(&field, &path, Entry::file(content, 0o644))?;
     }
     Ok(())
 }
 
-/// Warns about text that will not work as it did on CoreOS.
-fn review(field: &Field, name: &str, text: &str) {
+/// Reports what will not work in a file, given its path in the unit directory. Returns whether to write it.
+pub fn review(field: &Field, path: &str, entry: &Entry) -> bool {
+    let name = path.split(".d/").next().unwrap_or(path);
+    let text: &String =
+        &entry.parts().iter().filter_map(Content::bytes).map(String::from_utf8_lossy).collect();
+    if EMULATED.contains(&name)
+        && (name == path && !text.is_empty() || values(text, "ExecStart").next().is_some())
+    {
+        field.ignore(&format!("Proa's {name} runs a different program, which cannot be replaced"));
+        return false;
+    }
+    if name == "fleet.socket" && values(text, "ListenStream").next().is_some() {
+        field.warn("ListenStream= of fleet.socket has no effect: set fleet.listen");
+    }
     for part in MISSING.iter().filter(|it| text.contains(**it)) {
         field.warn(&format!("{name} refers to {part}, which Proa does not have"));
     }
@@ -162,6 +169,7 @@ fn review(field: &Field, name: &str, text: &str) {
             "{name} is written but has no effect: the Docker API is served only on /run/docker.sock"
         ));
     }
+    true
 }
 
 fn add_state(builder: &mut Builder, field: &Field, name: &str) -> Result {

@@ -103,6 +103,9 @@ fn etcd(builder: &mut Builder, section: &Field) -> Result {
                 set(&key.replace("ca-file", "trusted-ca-file"), &value)?;
                 set(&key.replace("ca-file", "client-cert-auth"), "true")?;
             }
+            "discovery" if !value.contains("://") => {
+                return Err(field.error("expected a discovery URL or lan://NAME?size=N"));
+            }
             "proxy" => set(&key, boolean(&value).map_or(&value, |on| if on { "on" } else { "off" }))?,
             "peers" | "peers-file" if !section.get("discovery").is_set() => {
                 return Err(field.error(

@@ -7,7 +7,7 @@ mod system;
 mod users;
 mod write_files;
 
-use crate::{Content, Result, builder::Builder, reader::Field, scripts};
+use crate::{Result, builder::Builder, reader::Field};
 
 /// cloud-init's keys that have no effect, with the reason.
 const IGNORED: [(&str, &str); 9] = [
@@ -49,14 +49,13 @@ pub fn translate(builder: &mut Builder, root: &Field) -> Result {
     for (keys, reason) in IGNORED {
         root.ignore_keys(keys, reason);
     }
-    let coreos = root.get("coreos");
-    let render = if coreos.is_set() { Content::template } else { scripts::content };
-    write_files::translate(builder, &root.get("write_files"), render)?;
+
+    write_files::translate(builder, &root.get("write_files"))?;
     users::translate(builder, root)?;
     system::translate(builder, root)?;
     disks::translate(builder, root)?;
     commands::translate(builder, root)?;
-    coreos::translate(builder, &coreos)?;
+    coreos::translate(builder, &root.get("coreos"))?;
     proa(builder, &root.get("proa"))
 }
 

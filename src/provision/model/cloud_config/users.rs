@@ -108,7 +108,12 @@ fn attributes(builder: &mut Builder, name: &str, field: &Field) -> Result {
         match item.required()? {
             rule if boolean(rule) == Some(false) => {}
             // The quotes keep sudo from reading an uppercase name as an alias.
-            rule if rule.contains('=') => rules += &format!("\"{name}\" {rule}\n"),
+            rule if rule.contains('=') => {
+                if !rule.contains("NOPASSWD") {
+                    item.warn("sudo never asks for a password on Proa");
+                }
+                rules += &format!("\"{name}\" {rule}\n");
+            }
             _ => return Err(item.error("expected false or a rule such as ALL=(ALL) NOPASSWD:ALL")),
         }
     }

@@ -2,13 +2,13 @@
 
 use crate::files::{self, MAX_CONTENT_BYTES};
 use crate::{
-    Content, Entry, Kind, Remote, Result, accounts, builder::Builder, encoding, reader::Field, units::Render,
+    Content, Entry, Kind, Remote, Result, accounts, builder::Builder, encoding, reader::Field, scripts,
 };
 
 /// Modes that appear in decimal after a program has rewritten the YAML. Read as octal, none is useful.
 const COMMON_MODES: [u32; 11] = [0o400, 0o440, 0o444, 0o555, 0o600, 0o640, 0o644, 0o664, 0o700, 0o750, 0o755];
 
-pub fn translate(builder: &mut Builder, list: &Field, render: Render) -> Result {
+pub fn translate(builder: &mut Builder, list: &Field) -> Result {
     for file in list.items() {
         let (path, owner) = (file.get("path"), file.get("owner"));
         let path = files::normalize(&path, path.required()?)?;
@@ -18,8 +18,7 @@ pub fn translate(builder: &mut Builder, list: &Field, render: Render) -> Result 
             [user, group].map(|it| (!it.is_empty()).then(|| accounts::name(&owner, it.trim())).transpose());
         // Users are always created before files are written.
         file.get("defer").flag()?;
-        let (parts, append) =
-            (vec![builder.charge(&file, content(&file, render)?)?], file.get("append").is_on()?);
+        let (parts, append) = (vec![builder.charge(&file, content(&file)?)?], file.get("append").is_on()?);
         let mode = mode(&file.get("permissions"))?.or((!append).then_some(0o644));
         builder.add_entry(
             &file,
@@ -42,7 +41,7 @@ fn mode(field: &Field) -> Result<Option<u32>> {
     })
 }
 
-fn content(file: &Field, render: Render) -> Result<Content> {
+fn content(file: &Field) -> Result<Content> {
     let (field, source) = (file.get("content"), file.get("source"));
     if source.is_set() {
         file.ignore_keys("content encoding", "the file is downloaded from its source");
@@ -66,7 +65,7 @@ fn content(file: &Field, render: Render) -> Result<Content> {
     })?;
     let ((is_base64, is_gzip), text) = (layers.unwrap_or_default(), field.text()?.unwrap_or_default());
     if !(is_base64 || is_gzip || field.is_binary()) {
-        return Ok(render(text));
+        return Ok(scripts::content(text));
     }
     let decode = || {
         let bytes = if field.is_binary() { encoding::base64(text.as_bytes())? } else { text.into() };
