@@ -117,7 +117,7 @@ check: slow
 	RUSTDOCFLAGS="-D warnings" $(cargo) doc --workspace --no-deps --locked
 
 # Everything that needs no image.
-unit: crates area-store area-access area-fleet area-update area-docs
+unit: crates area-store area-access area-fleet area-formats area-update area-docs
 
 crates: slow
 	$(cargo_test) --exclude proa

@@ -13,6 +13,7 @@ changed_areas() {
         case $file in
         *.md) ;;
         src/fleet/* | src/compose/* | src/network/* | applets/fleet* | tests/fleet/*) echo fleet ;;
+        src/provision/model/* | tests/formats/*) echo formats ;;
         src/etcd/* | applets/etcd* | tests/store/*) echo store ;;
         src/update/* | release/* | applets/update* | applets/locksmith* | applets/omaha* | tests/update/*) echo update ;;
         src/key/* | src/net/* | applets/proa_key* | tests/access/*) echo access ;;
@@ -26,8 +27,8 @@ for area in $areas; do
     case $area in
     store) targets+=(--test store --test rules --test model --test v2 --test wire) ;;
     fleet) targets+=(--test fleet --test laws) ;;
-    access | update) targets+=(--test "$area") ;;
-    *) echo "quick: unknown area '$area'; expected store, access, fleet or update" >&2; exit 2 ;;
+    access | formats | update) targets+=(--test "$area") ;;
+    *) echo "quick: unknown area '$area'; expected store, access, fleet, formats or update" >&2; exit 2 ;;
     esac
 done
 echo "== checking: docs" $areas
