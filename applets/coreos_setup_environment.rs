@@ -50,7 +50,9 @@ fn main(args: Vec<String>) -> ExitCode {
 
 fn write(path: &Path) -> io::Result<()> {
     let inner = machine::advertised_address()?;
-    let outer = machine::outward_address()?.unwrap_or(inner);
+    // A cloud's public address is often on no interface.
+    let public = proa_provision_agent::record::Record::load().addresses.public_ipv4.map(IpAddr::from);
+    let outer = public.or(machine::outward_address()?).unwrap_or(inner);
     // The image's file is a link to one that can always be written.
     let file = match fs::read_link(path) {
         Ok(target) => path.parent().map_or_else(PathBuf::new, Path::to_owned).join(target),

@@ -22,6 +22,7 @@ mod omahad;
 mod own;
 mod proa_install;
 mod proa_key;
+mod proa_provision;
 mod proactl;
 mod proad;
 mod protected;
@@ -34,6 +35,7 @@ use std::process::ExitCode;
 
 use proa_base::usage::Usage;
 
+pub use init::KNOWN;
 pub use own::{own, start, usage};
 pub use proa_base::version::set_commit;
 
@@ -68,6 +70,7 @@ pub const APPLETS: &[&Applet] = &[
     &omahad::APPLET,
     &proa_install::APPLET,
     &proa_key::APPLET,
+    &proa_provision::APPLET,
     &proactl::APPLET,
     &proad::APPLET,
     &slotctl::APPLET,

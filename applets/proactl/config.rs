@@ -6,9 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::config::{DEFAULT_TIMEOUT_S, Rollout, resolve};
 use proa_admin_client::{About, Consent, Result, observe};
-use proa_admin_model::config::{Change, DEFAULT, Entry, File, MAX_FILES_BYTES, MAX_TIMEOUT_S, render};
+use proa_admin_model::config::{
+    Change, DEFAULT, Entry, File, MAX_FILES_BYTES, MAX_TIMEOUT_S, UserData, render,
+};
 use proa_admin_model::route::Route;
 use proa_fleet_model::service::container::SecretBytes;
+use proa_provision_agent::{live, source::Includes};
+use proa_provision_model::MAX_INPUT_BYTES;
 
 use super::output::{self, all_succeeded, table};
 use super::target::{Scope, Target};
@@ -29,6 +33,7 @@ enum ConfigCommand {
     Show(Show),
     Set(Set),
     Unset(Unset),
+    Apply(Apply),
     Confirm(Confirm),
     Revert(Revert),
 }
@@ -94,6 +99,27 @@ struct Unset {
     names: Vec<String>,
 }
 
+/// Apply a cloud-config or Ignition file to running machines, in the same way as set.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "apply")]
+struct Apply {
+    /// time to become healthy before a machine reverts the change, from 10s to 15m (default 3m)
+    #[argh(option, arg_name = "duration", default = "DEFAULT_TIMEOUT_S", from_str_fn(seconds))]
+    timeout: u64,
+    /// if a reboot is needed, skip the reboot lock and the drain
+    #[argh(switch)]
+    force: bool,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// the provisioning file
+    #[argh(positional)]
+    file: String,
+}
+
 /// Keep an unconfirmed change, after an interrupted rollout or from a new address.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "confirm")]
@@ -138,6 +164,7 @@ impl Config {
                 )
                 .await
             }
+            ConfigCommand::Apply(apply) => apply.run(target).await,
             ConfigCommand::Confirm(Confirm {}) => end_trial(target, Route::ConfirmConfig).await,
             ConfigCommand::Revert(Revert {}) => end_trial(target, Route::RevertConfig).await,
         }
@@ -154,7 +181,7 @@ fn read_file(pair: &str) -> Result<(String, Option<File>)> {
         pair.split_once('=').ok_or_else(|| format!("--file {pair:?}: expected /PATH=LOCAL-FILE"))?;
     let (file, mut content) = (std::fs::File::open(local).about(local)?, Vec::new());
     (&file).take(MAX_FILES_BYTES as u64 + 1).read_to_end(&mut content).about(local)?;
-    Ok((path.to_owned(), Some(File { content: SecretBytes(content), mode: file.metadata()?.mode() & 0o755 })))
+    Ok((path.to_owned(), Some(File::new(content, file.metadata()?.mode() & 0o755))))
 }
 
 async fn roll_out(target: &Target, rollout: Rollout, consent: Consent) -> Result {
@@ -168,19 +195,41 @@ async fn roll_out(target: &Target, rollout: Rollout, consent: Consent) -> Result
     }
     change.validate(&crate::init::KNOWN)?;
     let (cluster, machines) = target.machines(Scope::Explicit).await?;
+    check_unique(static_address(change), machines.len())?;
+    rollout.run(&cluster, &machines, consent).await
+}
+
+/// A parameter that contains the address of one machine.
+fn static_address(change: &Change) -> Option<String> {
     let is_address = |value: &str| value.starts_with(|first: char| first.is_ascii_digit() || first == '[');
-    let address = words.iter().find(|it| {
+    let word = change.words().into_iter().find(|it| {
         ["ip", "fleet.public-ip"].contains(&it.key.as_str()) && it.value.as_deref().is_some_and(is_address)
     });
-    if let Some(word) = address.filter(|_| machines.len() > 1) {
-        return Err(format!(
-            "{} would give {} machines the same address; select one",
-            render(word),
-            machines.len()
-        )
-        .into());
+    word.as_ref().map(render)
+}
+
+fn check_unique(setting: Option<String>, machines: usize) -> Result {
+    let Some(setting) = setting.filter(|_| machines > 1) else { return Ok(()) };
+    let value = if setting == "/etc/hostname" { "name" } else { "address" };
+    Err(format!("{setting} would give {machines} machines the same {value}; select one").into())
+}
+
+impl Apply {
+    async fn run(self, target: &Target) -> Result {
+        let (file, mut content) = (std::fs::File::open(&self.file).about(&self.file)?, Vec::new());
+        file.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut content).about(&self.file)?;
+        let file = UserData { name: self.file, content: SecretBytes(content) };
+        let config = live::load(&file, &crate::init::KNOWN, Includes::Skip)?.config;
+        let (cluster, machines) = target.machines(Scope::Explicit).await?;
+        let path = live::machine_specific_file(&config).cloned();
+        check_unique(
+            path.or(static_address(&Change { set: config.parameters, ..Change::default() })),
+            machines.len(),
+        )?;
+        let change = Change { user_data: Some(file), ..Change::default() };
+        let rollout = Rollout { change, timeout_s: self.timeout, shutdown: shutdown(self.force) };
+        rollout.run(&cluster, &machines, consent(self.dry_run, self.yes)).await
     }
-    rollout.run(&cluster, &machines, consent).await
 }
 
 impl Show {

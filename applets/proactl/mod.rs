@@ -116,6 +116,7 @@ fn usage() -> Usage {
             "proactl config validate user-data",
             "proactl config show -m 4f1d7c02",
             "proactl config set --all update.group=beta --file /etc/hosts=hosts",
+            "proactl config apply --all user-data",
             "proactl config unset --all update.group",
             "proactl config confirm -m 4f1d7c02",
             "proactl config revert -m 4f1d7c02",

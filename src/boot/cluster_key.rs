@@ -146,7 +146,7 @@ fn keep_one_of(
             let _ = fs::File::options().append(true).create(true).open(kept);
         })?;
     }
-    if !kept.exists() {
+    if !kept.exists() && !crate::provisioning::is_pending() {
         console::say(
             "authentication is disabled: anyone who can reach this machine's store has root access; \
              create a key with `proa-key generate`",

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use proa_admin_model::config::{File, Plan, TrialState};
+use proa_admin_model::config::{File, FileType, Plan, TrialState};
 use proa_base::file;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ use crate::boot_partition;
 pub const ACTIVE_MARKER: &str = "/run/proa/config-trial";
 const CHECKED_MARKER: &str = "/run/proa/config-checked";
 const RECORD: &str = "/var/lib/proa/config/trial.json";
+
+/// Files by absolute path; `None` is one that does not exist.
+pub type Files = BTreeMap<String, Option<File>>;
 
 /// An unconfirmed change. The `root` of all functions is the machine's root directory.
 #[derive(Serialize, Deserialize)]
@@ -33,7 +36,7 @@ pub struct Trial {
     /// The way in which it takes effect.
     pub plan: Plan,
     /// The files before the change, including `cmdline.txt`.
-    pub previous: BTreeMap<String, Option<File>>,
+    pub previous: Files,
 }
 
 impl Trial {
@@ -62,7 +65,7 @@ impl Trial {
         // A full `/var` must not prevent the restore of `cmdline.txt`.
         let _ = self.enter(root, TrialState::Reverting);
         let results: Vec<_> =
-            self.previous.iter().map(|(path, file)| write_file(root, path, file.as_ref())).collect();
+            in_order(&self.previous).map(|(path, file)| write_file(root, path, file.as_ref())).collect();
         results.into_iter().collect::<io::Result<()>>()?;
         self.previous.clear();
         self.enter(root, TrialState::Reverted)
@@ -100,7 +103,25 @@ pub fn uptime_s() -> u64 {
     text.split('.').next().and_then(|seconds| seconds.parse().ok()).unwrap_or(0)
 }
 
-/// Replaces or removes a file atomically and durably. A replaced file keeps its owner.
+/// Writes or removes each file with [`write_file`].
+///
+/// # Errors
+/// The first file that cannot be written.
+pub fn write_files(root: &Path, files: &Files) -> io::Result<()> {
+    in_order(files).try_for_each(|(path, file)| write_file(root, path, file.as_ref()))
+}
+
+/// Removals from the leaves up, then new files from the root down, then hard links.
+fn in_order(files: &Files) -> impl Iterator<Item = (&String, &Option<File>)> {
+    let of_class = |class| {
+        files
+            .iter()
+            .filter(move |(_, file)| file.as_ref().map(|it| it.file_type == FileType::HardLink) == class)
+    };
+    of_class(None).rev().chain(of_class(Some(false))).chain(of_class(Some(true)))
+}
+
+/// Replaces or removes a file atomically and durably. A directory that has gained content is not removed.
 ///
 /// # Errors
 /// The cause, with the path.
@@ -109,29 +130,71 @@ pub fn write_file(root: &Path, path: &str, file: Option<&File>) -> io::Result<()
     let directory = target.parent().unwrap_or(root);
     let is_fat = path.starts_with("/boot/");
     let write = || {
-        match file {
-            None if !target.exists() => return Ok(()),
-            None => fs::remove_file(&target)?,
-            Some(file) => {
-                fs::create_dir_all(directory)?;
-                let temporary = directory.join(".proa-new");
-                let _ = fs::remove_file(&temporary);
-                let mut new =
-                    fs::File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-                new.write_all(&file.content.0)?;
-                if !is_fat {
-                    let old = fs::metadata(&target).ok();
-                    fchown(&new, old.as_ref().map(MetadataExt::uid), old.as_ref().map(MetadataExt::gid))?;
-                    new.set_permissions(fs::Permissions::from_mode(file.mode))?;
-                }
-                new.sync_all()?;
-                fs::rename(temporary, &target)?;
+        match (file, target.symlink_metadata().ok()) {
+            (None, None) => return Ok(()),
+            (None, Some(old)) if !old.is_dir() => fs::remove_file(&target)?,
+            (None, Some(_)) if fs::read_dir(&target)?.next().is_some() => return Ok(()),
+            (None, Some(_)) => fs::remove_dir(&target)?,
+            (Some(file), _) if is_fat => replace_on_fat(directory, &target, &file.content.0)?,
+            (Some(file), old) => {
+                fs::create_dir_all(directory).and_then(|()| replace(root, &target, file, old))?
             }
         }
         fs::File::open(directory)?.sync_all()
     };
     let result = if is_fat { boot_partition::while_writable(&root.join("boot"), write) } else { write() };
     result.map_err(|error| io::Error::new(error.kind(), format!("cannot write {path}: {error}")))
+}
+
+fn replace(root: &Path, target: &Path, file: &File, old: Option<fs::Metadata>) -> io::Result<()> {
+    let (uid, gid) = file.owner.or(old.as_ref().map(|it| (it.uid(), it.gid()))).unzip();
+    let set_attributes = |new: fs::File| {
+        fchown(&new, uid, gid)?;
+        new.set_permissions(fs::Permissions::from_mode(file.mode)).and_then(|()| new.sync_all())
+    };
+    let open = |path: &Path| {
+        fs::File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECTORY).open(path)
+    };
+    match (old.map(|it| it.is_dir()), file.file_type == FileType::Directory) {
+        (Some(true), true) => return set_attributes(open(target)?),
+        (Some(true), false) => fs::remove_dir(target)?,
+        (Some(false), true) => fs::remove_file(target)?,
+        (Some(false), false) | (None, _) => {}
+    }
+    let temporary = target.with_file_name(".proa-new");
+    let clear = || drop(fs::remove_file(&temporary).or_else(|_| fs::remove_dir(&temporary)));
+    let link_target = || String::from_utf8_lossy(&file.content.0);
+    clear();
+    match file.file_type {
+        FileType::Regular => set_attributes(create(&temporary, &file.content.0)?)?,
+        FileType::Directory => fs::create_dir(&temporary).and_then(|()| set_attributes(open(&temporary)?))?,
+        FileType::Symlink => {
+            symlink(&*link_target(), &temporary).and_then(|()| lchown(&temporary, uid, gid))?
+        }
+        FileType::HardLink => fs::hard_link(below(root, &link_target()), &temporary)?,
+    }
+    // A rename between two links to the same file leaves both.
+    fs::rename(&temporary, target).map(|()| clear())
+}
+
+/// FAT has no journal, so the order of the writes must keep `target` valid at every moment.
+///
+/// The old file stays open until the rename is on disk, which delays the release of its clusters. A temporary
+/// file that a power cut has left may share clusters with `target`, so it is never reused or removed.
+fn replace_on_fat(directory: &Path, target: &Path, content: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let mut names = (0..10_000).map(|number| directory.join(format!("PROA{number}.TMP")));
+    let temporary = names.find(|path| !path.exists()).ok_or(io::ErrorKind::StorageFull)?;
+    let (new, _old) = (create(&temporary, content)?, fs::File::open(target));
+    new.sync_all()?;
+    fs::rename(temporary, target)?;
+    new.sync_all()?;
+    fs::File::open(directory)?.sync_all()
+}
+
+fn create(path: &Path, content: &[u8]) -> io::Result<fs::File> {
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(content).map(|()| file)
 }
 
 fn below(root: &Path, path: &str) -> PathBuf {

@@ -28,6 +28,8 @@ mod mounts;
 mod network;
 mod new_boot_partition;
 mod new_key;
+pub mod provisioning;
+pub mod reconfigure;
 mod settings;
 mod stage1;
 mod stage2;

@@ -2,7 +2,7 @@
 
 use crate::{accounts, sys};
 use std::{
-    ffi::CString,
+    ffi::{CStr, CString},
     fs, io,
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
@@ -199,7 +199,7 @@ pub fn open_top() -> Result<(), MountError> {
 /// Source: the kernel's "ramfs, rootfs and initramfs": rootfs can be neither
 /// unmounted nor pivoted away, so its files are removed to free their memory
 /// and the new root is mounted over it.
-pub fn switch_root() -> Result<std::convert::Infallible, MountError> {
+pub fn switch_root(argument: Option<&CStr>) -> Result<std::convert::Infallible, MountError> {
     let root = Path::new(SYSROOT);
     for name in ["dev", "proc", "sys", "run"] {
         let target = root.join(name);
@@ -213,8 +213,8 @@ pub fn switch_root() -> Result<std::convert::Infallible, MountError> {
     told(std::env::set_current_dir("/"), "enter", Path::new("/"))?;
     let path = CString::new(INIT).expect("a constant without a zero byte");
     let name = CString::new("/sbin/init").expect("a constant without a zero byte");
-    let arguments = [name.as_ptr(), std::ptr::null()];
-    // SAFETY: two zero-terminated strings and a null-terminated array that
+    let arguments = [name.as_ptr(), argument.map_or(std::ptr::null(), CStr::as_ptr), std::ptr::null()];
+    // SAFETY: zero-terminated strings and a null-terminated array that
     // live until the call replaces this program.
     unsafe { libc::execv(path.as_ptr(), arguments.as_ptr()) };
     told(Err(io::Error::last_os_error()), "start", Path::new(INIT))

@@ -24,13 +24,13 @@ use std::{fs, path::Path};
 use wanted::{Kind, Wanted};
 
 /// Where files are written that hold until the machine restarts.
-const FOLDER: &str = "/run/systemd/network";
+pub const FOLDER: &str = "/run/systemd/network";
 
 /// Where people write theirs, in the new root.
 const OWN: &str = "etc/systemd/network";
 
 /// The name servers of the command line, as for systemd-resolved.
-const NAME_SERVERS: &str = "/run/systemd/resolved.conf.d/cmdline.conf";
+pub const NAME_SERVERS: &str = "/run/systemd/resolved.conf.d/cmdline.conf";
 
 /// Where the kernel's driver makes bonds, and removes them.
 const BONDS: &str = "/sys/class/net/bonding_masters";

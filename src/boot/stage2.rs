@@ -12,7 +12,7 @@ use crate::{
     logs, memory,
     mounts::{self, MountError, SYSROOT, in_new_root},
     network::{self, Network},
-    settings, stage1, sys, time, units,
+    provisioning, settings, stage1, sys, time, units,
     watchdog::{self, Armed},
     wipe,
 };
@@ -66,7 +66,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     let (network, faults) = Network::read(words, &net::locals().unwrap_or_default());
     faults.iter().for_each(console::say);
     tell(units::want(words));
-    tell(time::set(words));
+    tell(time::set(words, Path::new(SYSROOT)));
     tell(memory::prevent_thrashing(words));
     // Asking for an address takes longer than all the mounting.
     let claim = begin_claim(words, &network);
@@ -80,6 +80,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
         // have it written down as failed for the whole cluster.
         console::say(console::chain(&error));
     }
+    provisioning::schedule(words).map_err(cannot("schedule the provisioning"))?;
     let key_file = in_new_root(settings::value(words, "key-file"));
     if let Err(error) = cluster_key::keep(&key_file, &in_new_root("boot")) {
         console::say_for_the_log(format_args!("cannot install the cluster key: {}", console::chain(&error)));
@@ -99,8 +100,9 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     }
     check_config_trial();
     tell(network.start(Path::new(SYSROOT)));
+    let argument = provisioning::systemd_argument();
     console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
-    Ok(mounts::switch_root()?)
+    Ok(mounts::switch_root(argument)?)
 }
 
 fn check_config_trial() {
@@ -125,7 +127,7 @@ fn read_record() -> Result<BootRecord, StartError> {
 }
 
 /// A machine starts without what could not be prepared.
-fn tell(done: Result<(), MountError>) {
+pub fn tell(done: Result<(), MountError>) {
     if let Err(error) = done {
         console::say(console::chain(&error));
     }
@@ -133,7 +135,7 @@ fn tell(done: Result<(), MountError>) {
 
 type Claiming = JoinHandle<Result<Claim, InterfaceError>>;
 
-fn begin_claim(words: &[Word], others: &network::Network) -> Option<Claiming> {
+pub fn begin_claim(words: &[Word], others: &network::Network) -> Option<Claiming> {
     if let Err(error) = interface::loopback() {
         console::say(console::chain(&error));
     }
@@ -145,7 +147,7 @@ fn begin_claim(words: &[Word], others: &network::Network) -> Option<Claiming> {
     Some(thread::spawn(move || Claim::begin(&name, network)))
 }
 
-fn tell_address(claim: Claiming, identity: Identity) {
+pub fn tell_address(claim: Claiming, identity: Identity) {
     let claim = claim.join().expect("the thread has no panic of its own, and one would end this process");
     match claim.and_then(|claim| claim.finish(identity.id())) {
         Ok(line) => console::say(line),

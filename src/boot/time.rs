@@ -1,7 +1,7 @@
 //! The clock's servers and the time zone that the command line names.
 
 use crate::{
-    mounts::{MountError, in_new_root, told, write},
+    mounts::{MountError, told, write},
     settings,
 };
 use proa_base::{
@@ -11,10 +11,10 @@ use proa_base::{
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 /// What systemd-timesyncd reads beside its own file.
-const SERVERS: &str = "/run/systemd/timesyncd.conf.d/cmdline.conf";
+pub const SERVERS: &str = "/run/systemd/timesyncd.conf.d/cmdline.conf";
 
 /// Where the image's `/etc/localtime` leads.
-const LOCAL: &str = "/run/localtime";
+pub const LOCAL: &str = "/run/localtime";
 
 /// Where the zones are.
 const ZONES: &str = "/usr/share/zoneinfo";
@@ -25,10 +25,10 @@ const UNSET: &str = "Etc/UTC";
 ///
 /// # Errors
 /// When a file cannot be written, or there is no such zone.
-pub fn set(words: &[Word]) -> Result<(), MountError> {
+pub fn set(words: &[Word], root: &Path) -> Result<(), MountError> {
     let zone = settings::value(words, "timezone");
     let zone = Path::new(ZONES).join(if zone.is_empty() { UNSET } else { zone });
-    let found = fs::metadata(in_new_root(&zone.display().to_string()));
+    let found = fs::metadata(root.join(zone.strip_prefix("/").unwrap_or(&zone)));
     let target = if found.is_ok() { zone.clone() } else { Path::new(ZONES).join(UNSET) };
     told(symlink(target, LOCAL), "create", Path::new(LOCAL))?;
     if let Some(text) = servers(settings::value(words, "ntp")) {

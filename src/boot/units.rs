@@ -11,7 +11,7 @@ use proa_base::{
 use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path};
 
 /// What systemd starts besides what the slot's own folder of this name says.
-const WANTS: &str = "/run/systemd/system/multi-user.target.wants";
+pub const WANTS: &str = "/run/systemd/system/multi-user.target.wants";
 
 /// Where a machine has consoles by itself: a screen, and a first serial port.
 const CONSOLES: [&str; 2] = ["tty1", "ttyS0"];

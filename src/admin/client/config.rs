@@ -1,5 +1,6 @@
 //! The rollout of a configuration change, one machine at a time.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use proa_admin_model::config::{Apply, Change, Plan, TrialState};
@@ -33,6 +34,8 @@ impl Rollout {
         let plans =
             machines.iter().map(|it| cluster.on(it).call::<Plan>(Route::PlanConfig, "", &self.change));
         let plans: Vec<Plan> = observe::gather(plans.collect()).await.into_iter().collect::<Result<_>>()?;
+        let warnings: BTreeSet<&String> = plans.iter().flat_map(|plan| &plan.warnings).collect();
+        warnings.into_iter().for_each(|warning| say(format!("warning: {warning}")));
         // An unconfirmed change looks as if it had been applied.
         let reports = observe::reports(cluster, machines.to_vec()).await;
         let is_pending =

@@ -124,6 +124,7 @@ async fn dispatch(
         Route::ApplyConfig => {
             let apply: Apply = parse(request).await?;
             let names = apply.change.set.iter().chain(&apply.change.unset).chain(apply.change.files.keys());
+            let names = names.chain(apply.change.user_data.iter().map(|file| &file.name));
             *object = model::redact::redact(
                 &names.filter_map(|it| it.split('=').next()).collect::<Vec<_>>().join(" "),
             );

@@ -1,6 +1,6 @@
 //! Applies a configuration change, and reverts it unless the client confirms it in time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use proa_admin_client::{About, Error, Result};
 use proa_admin_model::config::{
-    self, Apply, Change, Current, File, MAX_FILES_BYTES, MAX_TIMEOUT_S, Plan, TrialState, TrialStatus,
+    self, Apply, Change, Current, File, FileType, MAX_FILES_BYTES, MAX_TIMEOUT_S, Plan, TrialState,
+    TrialStatus,
 };
 use proa_admin_model::status::NEEDS_REBOOT;
 use proa_base::settings::Source;
-use proa_boot::config_trial::{ACTIVE_MARKER, Trial, check_boot, uptime_s, write_file};
-use proa_fleet_model::service::container::SecretBytes;
+use proa_boot::config_trial::{ACTIVE_MARKER, Files, Trial, check_boot, uptime_s, write_files};
+use proa_provision_agent::live;
 
 use crate::system::{self, blocking, read, systemctl};
 use crate::{daemon::Daemon, effective, status};
@@ -24,8 +25,6 @@ const PARAMETERS_FILE: &str = "/boot/cmdline.txt";
 /// The longest wait for the reboot that activates a change: the default limit for holding the reboot lock.
 const STAGED_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-type Files = BTreeMap<String, Option<File>>;
 
 /// A validated change.
 pub struct Prepared {
@@ -39,32 +38,51 @@ fn root() -> &'static Path {
 }
 
 pub fn private_file(content: impl Into<Vec<u8>>) -> File {
-    File { content: SecretBytes(content.into()), mode: 0o600 }
+    File::new(content, 0o600)
 }
 
 fn read_files(files: &Files) -> Result<Files> {
     let mut total_bytes = 0;
-    let files = files.keys().map(|path| {
+    let files = files.iter().map(|(path, new)| {
         let metadata = match std::fs::symlink_metadata(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok((path.clone(), None)),
             result => result.about(path)?,
         };
         total_bytes += metadata.len();
-        if !metadata.is_file() || total_bytes > 2 * MAX_FILES_BYTES as u64 {
+        let keeps_directory =
+            metadata.is_dir() && new.as_ref().is_some_and(|it| it.file_type == FileType::Directory);
+        if !(metadata.is_file() || metadata.is_symlink() || keeps_directory)
+            || total_bytes > 2 * MAX_FILES_BYTES as u64
+        {
             return Err(Error::new(
                 400,
                 format!("cannot replace {path}: expected a regular file of at most {MAX_FILES_BYTES} bytes"),
             ));
         }
-        Ok((
-            path.clone(),
-            Some(File { mode: metadata.mode() & 0o7777, ..private_file(std::fs::read(path).about(path)?) }),
-        ))
+        let (file_type, content) = match std::fs::read_link(path) {
+            Ok(target) => (FileType::Symlink, target.into_os_string().into_encoded_bytes()),
+            Err(_) if metadata.is_dir() => (FileType::Directory, Vec::new()),
+            Err(_) => (FileType::Regular, std::fs::read(path).about(path)?),
+        };
+        let owner = Some((metadata.uid(), metadata.gid()));
+        Ok((path.clone(), Some(File { file_type, owner, ..File::new(content, metadata.mode() & 0o7777) })))
     });
     files.collect()
 }
 
 pub async fn plan(daemon: &Daemon, change: &Change) -> Result<Prepared> {
+    let Some(file) = change.user_data.clone() else { return prepare(daemon, change).await };
+    if !(change.set.is_empty() && change.unset.is_empty() && change.files.is_empty()) {
+        return Err(Error::new(400, "a change cannot have both a provisioning file and other parts"));
+    }
+    let programs = daemon.programs;
+    let (change, warnings) =
+        blocking(move || live::change(&file, programs).map_err(|it| Error::new(400, it))).await?;
+    let prepared = prepare(daemon, &change).await?;
+    Ok(Prepared { plan: Plan { warnings, ..prepared.plan }, ..prepared })
+}
+
+async fn prepare(daemon: &Daemon, change: &Change) -> Result<Prepared> {
     let invalid = |message: String| Error::new(400, message);
     change.validate(daemon.programs).map_err(invalid)?;
     check_overrides(daemon, change).await?;
@@ -120,7 +138,7 @@ pub async fn apply(daemon: &Daemon, Apply { id, change, timeout_s }: Apply) -> R
         Trial { id, state, timeout_s: timeout_s.min(MAX_TIMEOUT_S), plan: plan.clone(), previous: old };
     blocking(move || {
         trial.enter(root(), state)?;
-        let mut result = new.iter().try_for_each(|(path, file)| write_file(root(), path, file.as_ref()));
+        let mut result = write_files(root(), &new);
         if !trial.plan.reboot {
             result = result.and_then(|()| trial.enter(root(), TrialState::Active));
         }
@@ -137,7 +155,11 @@ async fn restart(plan: &Plan) -> Result {
     proa_boot::reload_words()?;
     // This daemon waits for the end of the change before it exits.
     for unit in plan.restart.iter().filter(|unit| *unit != "proad").chain(plan.restart.get("proad")) {
-        let verb = if unit == "systemd-resolved" { "restart" } else { "try-restart" };
+        let verb = if ["systemd-resolved", "sshd-keys"].contains(&unit.as_str()) {
+            "restart"
+        } else {
+            "try-restart"
+        };
         if let Err(error) = systemctl(&format!("--no-block {verb} {unit}")).await {
             tracing::warn!("cannot restart {unit}: {error}");
         }

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proa_admin_client::Result;
-use proa_admin_model::config::{DEFAULT, Entry};
+use proa_admin_model::config::{Change, DEFAULT, Entry};
 use proa_base::cmdline;
 use proa_base::settings::{Program, Settings, Source, read_file};
+use proa_provision_agent::record::{Record, failure};
 
 use crate::config::MANAGED_FILES;
 use crate::daemon::Daemon;
 use crate::system::{load, probe, read, systemctl};
+
+const USER_DATA: &str = "user data";
 
 /// The settings that a running daemon has from the flags and environment of its unit.
 pub async fn overrides(program: &Program) -> Option<Settings> {
@@ -44,10 +47,19 @@ fn from_file(daemon: &Daemon, program: &Program) -> Option<(Settings, String)> {
 
 pub async fn entries(daemon: &Daemon) -> Result<Vec<Entry>> {
     let [words, loader] = ["/proc/cmdline", proa_boot::LOADER_FILE].map(|path| cmdline::parse(&read(path)));
+    let record = Record::load();
+    let provisioned = Change { set: record.parameters, ..Change::default() }.words();
     let parameter = |word: &cmdline::Word| Entry {
         name: word.key.clone(),
         value: word.value.clone().unwrap_or("true".into()),
-        source: if loader.contains(word) { "boot loader" } else { "cmdline.txt" }.into(),
+        source: if loader.contains(word) {
+            "boot loader"
+        } else if provisioned.contains(word) {
+            USER_DATA
+        } else {
+            "cmdline.txt"
+        }
+        .into(),
     };
     let mut entries = Vec::new();
     for program in daemon.programs {
@@ -68,9 +80,18 @@ pub async fn entries(daemon: &Daemon) -> Result<Vec<Entry>> {
     }
     let known: BTreeSet<String> = entries.iter().map(|entry| entry.name.clone()).collect();
     entries.extend(words.iter().filter(|word| !known.contains(&word.key)).map(parameter));
-    for name in load::<Vec<String>>(MANAGED_FILES).unwrap_or_default() {
+    let outcome =
+        [("error", Vec::from_iter(failure())), ("source", record.sources), ("warning", record.warnings)];
+    for (kind, values) in outcome {
+        let entry = |value| Entry { name: format!("user-data.{kind}"), value, source: "first boot".into() };
+        entries.extend(values.into_iter().map(entry));
+    }
+    let changed =
+        load::<Vec<String>>(MANAGED_FILES).unwrap_or_default().into_iter().map(|it| (it, "proactl config"));
+    let remaining = record.files.into_iter().filter(|path| std::fs::symlink_metadata(path).is_ok());
+    for (name, source) in remaining.map(|it| (it, USER_DATA)).chain(changed).collect::<BTreeMap<_, _>>() {
         let value = std::fs::metadata(&name).map_or("missing".into(), |file| format!("{} bytes", file.len()));
-        entries.push(Entry { name, value, source: "proactl config".into() });
+        entries.push(Entry { name, value, source: source.into() });
     }
     Ok(entries)
 }

@@ -54,6 +54,10 @@ pub async fn status(daemon: &Daemon) -> Status {
             record.degraded.as_ref().map(|_| "the machine is degraded and takes no units".into())
         }
     });
+    // The cause may quote the user data, which viewers must not read.
+    if proa_provision_agent::record::failure().is_some() {
+        problems = vec!["provisioning failed; see proactl config show user-data".into()];
+    }
     let has_data = daemon.has_member_data();
     if has_data
         && member.as_ref().is_none_or(|member| member.errors.iter().any(|error| error.contains("no leader")))

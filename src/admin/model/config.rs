@@ -18,7 +18,7 @@ const MAX_PARAMETERS_BYTES: usize = 64 << 10;
 const NETWORK: [&str; 6] = ["ip", "ifname", "nameserver", "vlan", "bond", "rd.route"];
 /// Parameters that could prevent the return to the previous settings, or that have their own command.
 const PROTECTED: [&str; 5] = ["proa.key", "proa.key-file", "proa.plain", "proa.slot", "proa.disk"];
-const PROTECTED_PATHS: [&str; 15] = [
+const PROTECTED_PATHS: [&str; 16] = [
     "/bin",
     "/boot",
     "/dev",
@@ -34,9 +34,10 @@ const PROTECTED_PATHS: [&str; 15] = [
     "/var/lib/proa/config",
     "/var/lib/proa/key",
     "/var/lib/proa/machine-id",
+    "/var/lib/proa/provision",
 ];
 /// The units that read the parameters or files with each prefix. Other parameters and files in `/etc` need a reboot.
-const READERS: [(&str, &[&str]); 15] = [
+const READERS: &[(&str, &[&str])] = &[
     ("etcd.", &["etcd", "proad"]),
     ("fleet.", &["fleetd", "netd", "proad"]),
     ("network.", &["netd"]),
@@ -47,8 +48,13 @@ const READERS: [(&str, &[&str]); 15] = [
     ("/etc/containers/registries.", &[]),
     ("/etc/docker/certs.d/", &[]),
     ("/etc/fleet/fleet.conf", &["fleetd", "netd", "proad"]),
+    ("/etc/group", &[]),
     ("/etc/hosts", &[]),
+    ("/etc/passwd", &[]),
     ("/etc/proa/etcd.conf", &["etcd", "proad"]),
+    ("/etc/shadow", &[]),
+    ("/etc/ssh/sshd_config", &["sshd"]),
+    ("/etc/sudoers", &[]),
     ("/etc/systemd/resolved.conf", &["systemd-resolved"]),
     ("/etc/systemd/timesyncd.conf", &["systemd-timesyncd"]),
     ("/var/lib/proa/update.conf", &["locksmithd", "proad", "update-engine"]),
@@ -61,6 +67,57 @@ pub struct File {
     pub content: SecretBytes,
     /// The permission bits.
     pub mode: u32,
+    /// The user and group ID. Default: those of the file that it replaces, or root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<(u32, u32)>,
+    /// The type.
+    #[serde(default)]
+    pub file_type: FileType,
+}
+
+/// The type of a [`File`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FileType {
+    /// A regular file.
+    #[default]
+    Regular,
+    /// A directory, without its entries.
+    Directory,
+    /// A symbolic link to the path in the content.
+    Symlink,
+    /// A hard link to the path in the content.
+    HardLink,
+}
+
+impl File {
+    /// A regular file.
+    pub fn new(content: impl Into<Vec<u8>>, mode: u32) -> Self {
+        Self { content: SecretBytes(content.into()), mode, owner: None, file_type: FileType::Regular }
+    }
+
+    fn is_satisfied_by(&self, current: &Self) -> bool {
+        Self { owner: self.owner.or(current.owner), ..self.clone() } == *current
+    }
+
+    fn describe(&self) -> String {
+        match self.file_type {
+            FileType::Regular => format!("mode {:04o}", self.mode),
+            FileType::Directory => format!("directory, mode {:04o}", self.mode),
+            FileType::Symlink | FileType::HardLink => {
+                format!("link to {}", String::from_utf8_lossy(&self.content.0))
+            }
+        }
+    }
+}
+
+/// A provisioning file in any format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UserData {
+    /// Its name in messages.
+    pub name: String,
+    /// Its content.
+    pub content: SecretBytes,
 }
 
 /// A change to a machine's configuration.
@@ -73,6 +130,9 @@ pub struct Change {
     pub unset: Vec<String>,
     /// Files by absolute path; `None` removes one.
     pub files: BTreeMap<String, Option<File>>,
+    /// Instead of the other fields: a provisioning file, from which each machine derives them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_data: Option<UserData>,
 }
 
 /// A request to try a change.
@@ -95,6 +155,9 @@ pub struct Plan {
     pub reboot: bool,
     /// Otherwise, the units to restart.
     pub restart: BTreeSet<String>,
+    /// The parts of a provisioning file that have no effect.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The state of a change that has not been confirmed.
@@ -225,9 +288,13 @@ impl Change {
             plan.differences.extend(lines(&new, key).iter().map(|line| format!("+ {line}")));
             plan.activate(key);
         }
-        for (path, file) in self.files.iter().filter(|(path, file)| current.files.get(*path) != Some(file)) {
+        let differs = |(path, new): &(&String, &Option<File>)| match (new, current.files.get(*path)) {
+            (Some(new), Some(Some(old))) => !new.is_satisfied_by(old),
+            (_, old) => old != Some(new),
+        };
+        for (path, file) in self.files.iter().filter(differs) {
             plan.differences.push(
-                file.as_ref().map_or(format!("- {path}"), |it| format!("+ {path} (mode {:04o})", it.mode)),
+                file.as_ref().map_or(format!("- {path}"), |it| format!("+ {path} ({})", it.describe())),
             );
             plan.activate(path);
         }
@@ -246,6 +313,7 @@ impl Change {
 
 impl Plan {
     fn activate(&mut self, name: &str) {
+        self.restart.extend(name.ends_with("/.ssh/authorized_keys").then(|| "sshd-keys".to_owned()));
         match READERS.iter().find(|(prefix, _)| name.starts_with(prefix)) {
             Some((_, units)) => self.restart.extend(units.iter().map(|unit| (*unit).to_owned())),
             None => self.reboot |= name.starts_with("/etc/") || !name.starts_with('/'),
@@ -277,7 +345,11 @@ fn check_word(Word { key, value }: &Word, programs: &[&Program]) -> Result<(), S
     ))
 }
 
-fn check_path(path: &str) -> Result<(), String> {
+/// Checks that a change may write to `path`.
+///
+/// # Errors
+/// The path is malformed or protected.
+pub fn check_path(path: &str) -> Result<(), String> {
     let is_name = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
         return Err(format!("invalid path {path:?}: expected the absolute path of a file, without . or .."));

@@ -14,8 +14,9 @@ pub const PAGE: &str = "docs/settings.md";
 pub const MARK: &str = "<!-- The rest of this page is generated from the code. -->\n";
 
 /// Whose words of the kernel command line are ours, each with a heading.
-const PROGRAMS: [(&str, &Program); 8] = [
+const PROGRAMS: [(&str, &Program); 9] = [
     ("The machine", &MACHINE),
+    ("Provisioning", &proa_provision_agent::settings::PROGRAM),
     ("The machine API: proad", &proa_admin_daemon::settings::PROGRAM),
     ("Containers", &proa_docker_model::registries::PROGRAM),
     ("The store: etcd", &proa_etcd_server::settings::PROGRAM),

@@ -1,0 +1,77 @@
+//! `proa-provision`: applies a machine's user data.
+
+use std::process::ExitCode;
+
+use argh::{ArgsInfo, FromArgs};
+use proa_base::{cli, usage::Usage};
+use proa_provision_agent::{every_boot, first_boot};
+
+use crate::{Applet, init::KNOWN};
+
+/// This applet's row.
+pub const APPLET: Applet = Applet { name: "proa-provision", link: "/usr/bin/proa-provision", main, usage };
+
+/// Apply this machine's user data. systemd runs all commands except skip.
+#[derive(FromArgs, ArgsInfo)]
+struct Arguments {
+    #[argh(subcommand)]
+    command: Command,
+}
+
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand)]
+enum Command {
+    Skip(Skip),
+    FirstBoot(FirstBoot),
+    Prepare(Prepare),
+    Commands(Commands),
+    Metadata(Metadata),
+}
+
+/// Continue the boot without the user data that has failed, and without its cluster key.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "skip")]
+struct Skip {}
+
+/// Fetch and apply the user data, and then start the system.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "first-boot")]
+struct FirstBoot {}
+
+/// Restrict access to the metadata service, and write the files in /run and /tmp.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "prepare")]
+struct Prepare {}
+
+/// Run the unit commands of a cloud-config.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "commands")]
+struct Commands {}
+
+/// Write the machine's addresses to /run/metadata/coreos.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "metadata")]
+struct Metadata {}
+
+fn usage() -> Usage {
+    proa_base::usage::of::<Arguments>(APPLET.name).with_examples(&[
+        "proa-provision skip",
+        "proa-provision first-boot",
+        "proa-provision prepare",
+        "proa-provision commands",
+        "proa-provision metadata",
+    ])
+}
+
+fn main(args: Vec<String>) -> ExitCode {
+    let result = match cli::parse(&usage(), args).map(|Arguments { command }| command) {
+        Err(status) => return status,
+        Ok(_) if !proa_base::copied::is_machine() => Err("this command runs only on a Proa machine".into()),
+        Ok(Command::Skip(_)) => first_boot::skip(),
+        Ok(Command::FirstBoot(_)) => first_boot::run(&KNOWN),
+        Ok(Command::Prepare(_)) => every_boot::prepare(),
+        Ok(Command::Commands(_)) => every_boot::run_commands(),
+        Ok(Command::Metadata(_)) => every_boot::write_metadata(),
+    };
+    result.map_or_else(|error| cli::fail(APPLET.name, &std::io::Error::other(error)), |()| ExitCode::SUCCESS)
+}

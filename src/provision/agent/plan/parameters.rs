@@ -1,0 +1,45 @@
+//! The kernel parameters of a configuration.
+
+use proa_admin_model::config::{Change, Current, render, words};
+use proa_provision_model::Config;
+
+use crate::Result;
+use crate::system::{About, read_text};
+
+pub const FILE: &str = "/boot/cmdline.txt";
+
+/// The change to `cmdline.txt`.
+pub fn change(config: &Config) -> Change {
+    let mut change = Change { set: config.parameters.clone(), ..Change::default() };
+    let removed = Change { set: config.removed_parameters.clone(), ..Change::default() }.words();
+    let (mut gone, kept): (Vec<_>, Vec<_>) =
+        words(&read_text(FILE)).into_iter().partition(|it| removed.contains(it));
+    gone.retain(|word| change.words().iter().all(|new| new.key != word.key));
+    change.unset = gone.into_iter().map(|word| word.key).collect();
+    // A change removes all values of a key, so the others are set again.
+    change.set.extend(
+        kept.iter().filter(|it| change.unset.contains(&it.key)).map(|it| render(it).replace('"', "")),
+    );
+    change
+}
+
+/// The new text of `cmdline.txt`.
+pub fn text(config: &Config) -> Result<String> {
+    let (change, current) = (change(config), read_text(FILE));
+    let (plan, text) = change.plan(&Current { parameters: &current, loader: &[], files: &change.files })?;
+    if !plan.differences.is_empty() {
+        proa_boot::check_words(&change.words().iter().map(render).collect::<Vec<_>>().join(" "))
+            .about("invalid parameter")?;
+    }
+    Ok(text)
+}
+
+/// A warning for each parameter that the boot loader sets to another value.
+pub fn overridden(config: &Config) -> Vec<String> {
+    let loader = words(&read_text(proa_boot::LOADER_FILE));
+    let changes = config.parameters.iter().map(|it| Change { set: vec![it.clone()], ..Change::default() });
+    let differing = changes.filter(|change| change.words().iter().any(|word| !loader.contains(word)));
+    differing
+        .filter_map(|it| it.plan(&Current { parameters: "", loader: &loader, files: &it.files }).err())
+        .collect()
+}
