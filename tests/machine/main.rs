@@ -24,6 +24,7 @@ mod manual_typed;
 mod networks;
 mod operations;
 mod protection;
+mod provisioning;
 mod release_typed;
 mod replicas;
 mod service_network;

@@ -30,6 +30,8 @@ ln -s pts/ptmx dev/ptmx
 mount -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 devpts dev/pts
 mount -t proc proc proc
 mount -t sysfs -o ro sysfs sys
+# No machine may detect the host's platform.
+[ ! -d sys/class/dmi ] || mount -t tmpfs -o ro tmpfs sys/class/dmi
 # Only the network's sysctls belong to the machine. The others are the host's.
 mount --bind proc/sys/net proc/sys/net
 mount --rbind proc/sys proc/sys

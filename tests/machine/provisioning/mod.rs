@@ -1,0 +1,9 @@
+//! User data: its sources, the first boot and `proactl config apply`.
+
+mod corpus;
+mod metadata;
+mod namespaces;
+mod qemu;
+mod server;
+
+const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEB test";
