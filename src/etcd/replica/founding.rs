@@ -35,7 +35,7 @@ pub const BEACON_MS: u64 = 250;
 /// A machine not heard for this long counts as gone: 16 beacons, so that loss
 /// alone does not make one disappear.
 pub const ALIVE_MS: u64 = 4_000;
-/// Time to listen before the first view, and for which the candidates must
+/// Time to listen before the first view, and for which the smallest candidates must
 /// stay the same: 8 beacons of every machine that is already up.
 pub const SETTLE_MS: u64 = 2_000;
 /// Most machines kept in mind: the network may hold more, or somebody forges.
@@ -279,7 +279,7 @@ pub struct Founding {
     /// Who was ever heard to be committed as this machine is.
     confirmed: Machines,
     candidates: Machines,
-    /// When `candidates` last changed.
+    /// When the `size` smallest candidates last changed.
     changed_ms: u64,
     same_id: Option<String>,
 }
@@ -315,10 +315,14 @@ impl Founding {
             }
             return;
         }
-        if self.heard.len() >= MAX_HEARD && !self.heard.contains_key(&beacon.machine) {
-            return;
+        let sender = beacon.machine;
+        self.heard.insert(sender, Heard { beacon, at_ms: now_ms });
+        if self.heard.len() > MAX_HEARD {
+            // The uncommitted candidate with the largest ID matters least.
+            let mut beacons = self.heard.values().map(|heard| &heard.beacon);
+            let spare = beacons.rfind(|beacon| beacon.member.is_none() && beacon.committed.is_none());
+            self.heard.remove(&spare.map_or(sender, |beacon| beacon.machine));
         }
-        self.heard.insert(beacon.machine, Heard { beacon, at_ms: now_ms });
     }
 
     /// The last beacons of all machines heard of, by machine.
@@ -357,10 +361,10 @@ impl Founding {
     fn note_candidates(&mut self, now_ms: u64) {
         let others = self.alive(now_ms).filter(|beacon| beacon.member.is_none()).map(|beacon| beacon.machine);
         let candidates: Machines = others.chain([self.myself.machine]).collect();
-        if candidates != self.candidates {
-            self.candidates = candidates;
+        if !candidates.iter().take(self.myself.size).eq(self.candidates.iter().take(self.myself.size)) {
             self.changed_ms = now_ms;
         }
+        self.candidates = candidates;
     }
 
     /// Leaves a commitment that can never be founded; see the module for why.

@@ -26,6 +26,7 @@ mod look;
 mod output;
 mod reads;
 mod replica;
+pub mod suppression;
 mod withdraw;
 
 pub use cache::Position;

@@ -8,14 +8,29 @@ use std::time::{Duration, Instant};
 
 use proa_etcd_replica::founding::{BEACON_MS, Beacon};
 use tokio::net::UdpSocket;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use crate::lan::{LanConfig, decode, encode};
-use crate::seal::{Closer, Seal, closer};
+use crate::seal::{Closer, Opened, Seal, closer};
 
 /// Largest message: two sets of nine ids, the URLs and a seal fit, and so does an
 /// Ethernet frame.
 pub const MAX_MESSAGE_BYTES: usize = 1_472;
+
+/// The shortest interval between a member's beacons: 2,000 nonces are echoed per second.
+const REPLY_INTERVAL: Duration = Duration::from_millis(50);
+/// The shortest interval between a machine's challenges.
+const CHALLENGE_INTERVAL: Duration = Duration::from_millis(900);
+
+/// A received message.
+pub enum Heard {
+    /// A beacon of this cluster that can be acted on.
+    Fresh(Beacon),
+    /// An authentic beacon of this cluster that may be a replay.
+    Unconfirmed(Beacon),
+    /// A challenge, or a message that is of no use here.
+    Other,
+}
 
 /// Where beacons are sent and heard.
 pub struct Air {
@@ -26,6 +41,7 @@ pub struct Air {
     cluster: String,
     /// Whether people were told of a machine that has the name and not the key.
     has_told: AtomicBool,
+    next_challenge: Instant,
 }
 
 /// Joins the others.
@@ -42,6 +58,7 @@ pub fn open(config: &LanConfig) -> io::Result<Air> {
         seal: seal.map(Mutex::new),
         cluster: config.cluster.clone(),
         has_told: AtomicBool::new(false),
+        next_challenge: Instant::now(),
     })
 }
 
@@ -83,35 +100,61 @@ impl Air {
         }
     }
 
-    /// The next valid beacon.
-    pub async fn receive(&self) -> Beacon {
-        let mut buffer = [0; MAX_MESSAGE_BYTES];
+    /// Requests fresh beacons, unless that was just done.
+    pub async fn challenge(&mut self) {
+        if Instant::now() >= self.next_challenge {
+            self.next_challenge = Instant::now() + CHALLENGE_INTERVAL;
+            self.say(Vec::new()).await;
+        }
+    }
+
+    /// Sends `beacon` every `interval`, and sooner if a nonce awaits its echo or `wants_reply` says so.
+    pub async fn repeat(
+        &self,
+        beacon: &Beacon,
+        interval: Duration,
+        wants_reply: impl Fn(&Beacon) -> bool,
+    ) -> ! {
         loop {
-            // Who only listens is not heard, and what he hears would not count.
-            let silence = self.seal.as_ref().map_or(Duration::MAX, |seal| lock(seal).silence(Instant::now()));
-            let Ok(received) = timeout(silence, self.socket.recv_from(&mut buffer)).await else {
-                self.say(Vec::new()).await;
-                continue;
-            };
-            match received {
-                Ok((length, _)) => {
-                    let message = &buffer[..length];
-                    let beacon = match &self.seal {
-                        None => Some(message),
-                        Some(seal) => lock(seal).open(message, Instant::now()),
-                    };
-                    if beacon.is_none() || self.seal.is_none() {
-                        self.tell_of_keys(message);
-                    }
-                    if let Some(beacon) = beacon.and_then(decode) {
-                        return beacon;
-                    }
+            self.send(beacon).await;
+            let (sent, mut is_wanted) = (Instant::now(), false);
+            loop {
+                is_wanted |= self.seal.as_ref().is_some_and(|seal| lock(seal).owes_echo());
+                match self.receive(sent + if is_wanted { REPLY_INTERVAL } else { interval }).await {
+                    Some(Heard::Fresh(heard)) => is_wanted |= wants_reply(&heard),
+                    Some(Heard::Unconfirmed(_) | Heard::Other) => {}
+                    None => break,
                 }
+            }
+        }
+    }
+
+    /// The next message; `None` after `deadline`, even if messages keep arriving.
+    pub async fn receive(&self, deadline: Instant) -> Option<Heard> {
+        let mut buffer = [0; MAX_MESSAGE_BYTES];
+        while Instant::now() < deadline {
+            match timeout_at(deadline.into(), self.socket.recv_from(&mut buffer)).await.ok()? {
+                Ok((length, _)) => return Some(self.check(&buffer[..length])),
                 Err(error) => {
                     tracing::debug!("cannot receive beacons: {error}");
                     tokio::time::sleep(Duration::from_millis(BEACON_MS)).await;
                 }
             }
+        }
+        None
+    }
+
+    fn check(&self, message: &[u8]) -> Heard {
+        let open = |seal| lock(seal).open(message, Instant::now());
+        let opened = self.seal.as_ref().map_or(Opened::Fresh(message), open);
+        if opened == Opened::Rejected || self.seal.is_none() {
+            self.tell_of_keys(message);
+        }
+        let ours = |bytes| decode(bytes).filter(|beacon| beacon.token == self.cluster);
+        match opened {
+            Opened::Fresh(bytes) => ours(bytes).map_or(Heard::Other, Heard::Fresh),
+            Opened::Unconfirmed(bytes) => ours(bytes).map_or(Heard::Other, Heard::Unconfirmed),
+            Opened::Own | Opened::Rejected => Heard::Other,
         }
     }
 

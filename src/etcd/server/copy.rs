@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use proa_base::ids::MachineId;
 use proa_etcd_member::node::{NodeError, write_durably};
 use proa_etcd_replica::founding::Beacon;
-use tokio::time::timeout;
 
-use crate::air::open;
+use crate::air::{Heard, open};
 use crate::lan::{LanConfig, LanError, encode_promise, found, read_promise};
 
 /// The file in the data dir with the address that the member was last reached at, and on a second line the
@@ -26,6 +25,9 @@ const LISTEN: Duration = Duration::from_millis(3_500);
 /// cluster: then it has to have heard the question's seal first.
 const GLANCE: Duration = Duration::from_millis(300);
 const SEALED_GLANCE: Duration = Duration::from_millis(1_300);
+/// How long unconfirmed beacons with this machine's ID delay the start. In a large cluster, an older release
+/// takes many seconds to echo a nonce. Without a limit, a replayed beacon would keep the member down.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Between two questions.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
@@ -60,16 +62,22 @@ pub async fn original(config: &LanConfig) -> Result<Option<Original>, LanError> 
         (true, None) => GLANCE,
         (true, Some(_)) => SEALED_GLANCE,
     };
-    let end = Instant::now() + patience;
+    let (mut end, latest) = (Instant::now() + patience, Instant::now() + CONFIRMATION_TIMEOUT);
+    // Of two that only listen one goes on.
+    let is_original = |heard: &Beacon| {
+        is_twin(config, heard) && (heard.member.is_some() || heard.peer_url < config.peer_url)
+    };
     while Instant::now() < end {
         // Two copies that start at the same time hear each other.
         air.send(&Beacon::of_listener(&config.myself())).await;
         let pause = (Instant::now() + ASK_EVERY).min(end);
-        while let Ok(heard) = timeout(pause.saturating_duration_since(Instant::now()), air.receive()).await {
-            // Of two that only listen one goes on.
-            let is_first = heard.member.is_some() || heard.peer_url < config.peer_url;
-            if is_twin(config, &heard) && is_first {
-                return Ok(Some(Original { peer_url: heard.peer_url, machine: config.machine }));
+        while let Some(heard) = air.receive(pause).await {
+            match heard {
+                Heard::Fresh(heard) if is_original(&heard) => {
+                    return Ok(Some(Original { peer_url: heard.peer_url, machine: config.machine }));
+                }
+                Heard::Unconfirmed(heard) if is_original(&heard) => end = latest.min(Instant::now() + LISTEN),
+                Heard::Fresh(_) | Heard::Unconfirmed(_) | Heard::Other => {}
             }
         }
     }
@@ -94,10 +102,7 @@ pub async fn claim(config: &LanConfig) -> Result<(), LanError> {
     let Some(cluster) = found(config)? else { return Ok(()) };
     let air = open(config).map_err(config.network())?;
     let beacon = Beacon::of_member(&config.myself(), cluster);
-    loop {
-        air.send(&beacon).await;
-        tokio::time::sleep(ASK_EVERY).await;
-    }
+    air.repeat(&beacon, ASK_EVERY, |_| false).await
 }
 
 /// Writes down that the data here are a copy. Until [`set_aside`] has ended no member may start with them.
@@ -199,6 +204,30 @@ mod tests {
         let (one, other) = tokio::join!(original(&first), original(&moved));
         let found = [one.unwrap(), other.unwrap()];
         assert_eq!(found.iter().flatten().count(), 1, "{found:?}");
+    }
+
+    /// A member on an older release, among hundreds of machines.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_copy_waits_for_an_original_that_is_slow_to_echo_its_nonce() {
+        let folder = tempfile::tempdir().unwrap();
+        let key = folder.path().join("key");
+        std::fs::write(&key, proa_key::ClusterKey::from_random([1; 16]).reveal()).unwrap();
+        let first = LanConfig { key: Some(key), ..config(6, 0, 1, &folder) };
+        let copy = LanConfig { peer_url: "http://127.0.0.1:999".into(), ..first.clone() };
+        let founded = Founded::by(&first.cluster, &[first.machine].into(), |_| None);
+        let (air, beacon) = (open(&first).unwrap(), Beacon::of_member(&first.myself(), founded.cluster()));
+        let slow = async {
+            let end = Instant::now() + LISTEN + SEALED_GLANCE;
+            while Instant::now() < end {
+                air.send(&beacon).await;
+                tokio::time::sleep(ASK_EVERY).await;
+            }
+            air.repeat(&beacon, ASK_EVERY, |_| false).await
+        };
+        tokio::select! {
+            found = original(&copy) => assert_eq!(found.unwrap().unwrap().peer_url, first.peer_url),
+            _ = slow => {}
+        }
     }
 
     #[test]

@@ -20,11 +20,11 @@ use proa_etcd_replica::Founded;
 use proa_etcd_replica::founding::{
     BEACON_MS, Beacon, Cluster, Decision, Founding, MAX_SIZE, Machines, Myself, Promise,
 };
+use proa_etcd_replica::suppression::Suppression;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
-use crate::air::{Air, open};
+use crate::air::{Air, Heard, open};
 use crate::copy;
 
 /// Where beacons are sent: a group of the administratively scoped block
@@ -37,6 +37,8 @@ const MAX_CLIENT_URLS: usize = 4;
 pub(crate) const REFRESH: Duration = Duration::from_millis(1_000);
 /// Members kept in mind while standing by: those of now, and some of before.
 const MAX_MEMBERS: usize = 4 * MAX_SIZE;
+/// A standby forgets a member that has been silent for this long while others were heard.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// What is needed to find the others.
 #[derive(Clone, Debug)]
@@ -129,11 +131,12 @@ pub async fn discover(config: &LanConfig) -> Result<Discovered, LanError> {
         path: dir.clone(),
         source,
     })?;
-    let air = open(config).map_err(config.network())?;
+    let mut air = open(config).map_err(config.network())?;
     let mut promise = read_promise(&config.promise_path())?;
     let start = Instant::now();
     let now_ms = || start.elapsed().as_millis() as u64;
     let mut founding = Founding::new(config.myself(), promise.clone(), now_ms());
+    let mut suppression = Suppression::new(config.machine);
     let mut told = None;
     loop {
         let step = founding.step(now_ms());
@@ -142,7 +145,10 @@ pub async fn discover(config: &LanConfig) -> Result<Discovered, LanError> {
             promise = step.promise;
             write_durably(&config.promise_path(), &encode_promise(&promise))?;
         }
-        air.send(&step.beacon).await;
+        let is_sending = suppression.should_send(&step.beacon, now_ms());
+        if is_sending {
+            air.send(&step.beacon).await;
+        }
         match step.decision {
             Decision::Wait(why) => {
                 // The numbers in it change all the time; the kind is news.
@@ -169,13 +175,24 @@ pub async fn discover(config: &LanConfig) -> Result<Discovered, LanError> {
                 let (clients, client_urls) = watch::channel(clients);
                 let (peers, peer_urls) = watch::channel(peers);
                 let cluster_id = cluster.id;
-                tokio::spawn(follow(air, config.cluster.clone(), cluster, clients, peers));
+                let members = founding.beacons().filter(|beacon| beacon.member.as_ref() == Some(&cluster));
+                let members =
+                    members.map(|beacon| (beacon.machine, (beacon.clone(), Instant::now()))).collect();
+                tokio::spawn(follow(air, cluster, members, clients, peers));
                 return Ok(Discovered::Standby { cluster_id, client_urls, peer_urls });
             }
         }
         let pause = Instant::now() + Duration::from_millis(BEACON_MS);
-        while let Ok(beacon) = timeout(pause.saturating_duration_since(Instant::now()), air.receive()).await {
-            founding.hear(beacon, now_ms());
+        while let Some(heard) = air.receive(pause).await {
+            match heard {
+                Heard::Fresh(beacon) => {
+                    suppression.hear(&beacon, now_ms());
+                    founding.hear(beacon, now_ms());
+                }
+                Heard::Unconfirmed(beacon) if beacon.member.is_some() && !is_sending => air.challenge().await,
+                Heard::Unconfirmed(beacon) => suppression.hear(&beacon, now_ms()),
+                Heard::Other => {}
+            }
         }
     }
 }
@@ -218,48 +235,50 @@ pub async fn announce(config: LanConfig, node: Node) -> Result<(), LanError> {
     let founded = Founded::by(&config.cluster, &cluster.founders, |_| None);
     let member_id = node.now().member_id;
     let beacon = Beacon { member_id, ..Beacon::of_member(&config.myself(), cluster) };
-    loop {
-        air.send(&beacon).await;
-        let pause = Instant::now() + REFRESH;
-        while let Ok(heard) = timeout(pause.saturating_duration_since(Instant::now()), air.receive()).await {
-            if copy::asks_for(&config, &heard) {
-                air.send(&beacon).await;
-            }
-            let is_peer = heard.token == config.cluster && heard.machine != config.machine;
-            // Who entered later has an id that does not follow from its machine's.
-            let is_inside = heard.member_id != 0 && heard.member == beacon.member;
-            let founder = founded.members.get(&heard.machine).map(|founder| founder.id);
-            let id = if is_inside { Some(heard.member_id) } else { founder };
-            if let Some(id) = id.filter(|_| is_peer) {
-                node.set_peer_urls(id, vec![heard.peer_url]);
-            }
+    let on_beacon = |heard: &Beacon| {
+        // Who entered later has an id that does not follow from its machine's.
+        let is_inside = heard.member_id != 0 && heard.member == beacon.member;
+        let founder = founded.members.get(&heard.machine).map(|founder| founder.id);
+        let id = if is_inside { Some(heard.member_id) } else { founder };
+        if let Some(id) = id.filter(|_| heard.machine != config.machine) {
+            node.set_peer_urls(id, vec![heard.peer_url.clone()]);
         }
-    }
+        copy::asks_for(&config, heard)
+    };
+    air.repeat(&beacon, REFRESH, on_beacon).await
 }
 
-/// Learns where the members of `cluster` are, for as long as somebody wants to
-/// know where they serve clients.
+/// Tracks the addresses of `cluster`'s members until `clients` is closed.
+///
+/// A beacon that repeats a known one needs no proof of freshness, so a standby sends nothing until a member
+/// appears or changes.
 async fn follow(
-    air: Air,
-    token: String,
+    mut air: Air,
     cluster: Cluster,
+    mut members: BTreeMap<MachineId, (Beacon, Instant)>,
     clients: watch::Sender<Vec<String>>,
     peers: watch::Sender<Vec<String>>,
 ) {
-    let mut heard: BTreeMap<MachineId, Beacon> = BTreeMap::new();
-    loop {
-        tokio::select! {
-            () = clients.closed() => return,
-            beacon = air.receive() => {
-                let is_member = beacon.token == token && beacon.member.as_ref() == Some(&cluster);
-                if is_member && (heard.len() < MAX_MEMBERS || heard.contains_key(&beacon.machine)) {
-                    heard.insert(beacon.machine, beacon);
-                    let (now_clients, now_peers) = urls_of(heard.values(), &cluster);
-                    set(&clients, now_clients);
-                    set(&peers, now_peers);
+    let is_member = |beacon: &Beacon| beacon.member.as_ref() == Some(&cluster);
+    while !clients.is_closed() {
+        let beacon = match air.receive(Instant::now() + REFRESH).await {
+            Some(Heard::Fresh(beacon)) if is_member(&beacon) => beacon,
+            Some(Heard::Unconfirmed(beacon)) if is_member(&beacon) => {
+                if members.get(&beacon.machine).is_none_or(|(known, _)| *known != beacon) {
+                    air.challenge().await;
+                    continue;
                 }
+                beacon
             }
+            Some(_) | None => continue,
+        };
+        members.retain(|machine, (_, at)| *machine != beacon.machine && at.elapsed() < FORGET_AFTER);
+        if members.len() < MAX_MEMBERS {
+            members.insert(beacon.machine, (beacon, Instant::now()));
         }
+        let (now_clients, now_peers) = urls_of(members.values().map(|(beacon, _)| beacon), &cluster);
+        set(&clients, now_clients);
+        set(&peers, now_peers);
     }
 }
 

@@ -4,12 +4,13 @@
 use super::*;
 use proptest::prelude::*;
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 pub(crate) fn machine(number: u64) -> MachineId {
     format!("{:032x}", number + 1).parse().unwrap()
 }
 
-/// A seal with all numbers that it can have.
+/// The seal of the largest beacon.
 const SEAL_BYTES: usize = 3 + 17 * 8 + 32;
 
 /// A group of its own for each test, so that tests do not hear each other.

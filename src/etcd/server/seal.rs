@@ -1,13 +1,12 @@
-//! The seal of beacons where a key closes the cluster: who sends one has the key, and
-//! speaks now.
+//! Beacon authentication: an HMAC proves that the sender has the cluster key, and a nonce proves freshness.
 //!
-//! Each machine has a number that it changes all the time, and says which numbers of others
-//! it has just heard. Only a beacon with the hearer's own number in it counts: one that
-//! somebody has recorded, and sends again later, has an old one. The first of two beacons
-//! from a machine is lost to that, a quarter of a second.
+//! Each message carries its sender's current nonce and echoes nonces that the sender has received. A beacon
+//! is fresh only if it echoes the receiver's nonce, which a replayed one cannot. A machine that sends no
+//! beacons announces its nonce with an empty one, a *challenge*.
 //!
-//! The seal stands behind the beacon as a field that machines without a key skip.
+//! The seal follows the beacon as a protobuf field that machines without a key skip.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,13 +18,36 @@ use prost::Message as _;
 
 /// How long a number is told; it counts for as long again.
 const RENEW: Duration = Duration::from_secs(10);
-/// Numbers of others in one beacon: those of a whole founding, and some more. Of more
-/// machines each has its turn.
-const TOLD: usize = 16;
-/// Numbers that are kept in mind.
-const MAX_HEARD: usize = 256;
-/// A machine that sends no beacons of its own says its number this often.
-const HELLO_EVERY: Duration = Duration::from_secs(1);
+/// Echoes fill a message up to this size, which passes tunnels unfragmented: about 110 in a member's beacon.
+const TARGET_BYTES: usize = 1_200;
+/// The echoes that even the largest beacon has room for.
+const MIN_ECHOES: usize = 16;
+/// The field's header, the sender's nonce and the HMAC.
+const OVERHEAD_BYTES: usize = 3 + 8 + TAG_BYTES;
+/// The limit for nonces from challenges: 5,000 machines, some with two. Beacons have as much room again.
+const MAX_CHALLENGES: usize = 8_192;
+
+/// Another machine's nonce.
+struct Nonce {
+    received: Instant,
+    /// Older releases challenge every second without need, so nonces from beacons are echoed first.
+    is_challenge: bool,
+    /// The number of the last message that echoed it; 0 for none.
+    echoed_in: u64,
+}
+
+/// The result of checking a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Opened<'a> {
+    /// An authentic beacon that was sent recently.
+    Fresh(&'a [u8]),
+    /// An authentic beacon that may be a replay.
+    Unconfirmed(&'a [u8]),
+    /// This machine's own message.
+    Own,
+    /// A message without a valid HMAC.
+    Rejected,
+}
 
 /// The field behind a beacon.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -40,9 +62,10 @@ pub struct Seal {
     /// The number that is told, and the one before.
     ours: [u64; 2],
     renewed: Instant,
-    spoke: Instant,
-    heard: Vec<(u64, Instant)>,
-    turn: usize,
+    heard: BTreeMap<u64, Nonce>,
+    /// The number of beacons sealed.
+    sent: u64,
+    owes_echo: bool,
 }
 
 impl Seal {
@@ -56,43 +79,52 @@ impl Seal {
             move || read_keys(&key_file)
         };
         let (keys, now) = (Fresh::new(vec![key_file], read)?, Instant::now());
-        Ok(Self { keys, ours: [number(), number()], renewed: now, spoke: now, heard: Vec::new(), turn: 0 })
+        Ok(Self {
+            keys,
+            ours: [number(), number()],
+            renewed: now,
+            heard: BTreeMap::new(),
+            sent: 0,
+            owes_echo: false,
+        })
     }
 
-    /// How long a machine may be silent from now on before it is to say its number.
-    pub fn silence(&self, now: Instant) -> Duration {
-        (self.spoke + HELLO_EVERY).saturating_duration_since(now)
+    /// Whether a received nonce has never been echoed.
+    pub fn owes_echo(&self) -> bool {
+        self.owes_echo
     }
 
-    /// A beacon with its seal; an empty one only says the number.
+    /// Seals a beacon, or a challenge if `beacon` is empty.
     pub fn close(&mut self, beacon: &[u8], now: Instant) -> Vec<u8> {
-        self.spoke = now;
-        if now.saturating_duration_since(self.renewed) >= RENEW {
-            self.renewed = now;
-            self.ours = [number(), self.ours[0]];
-        }
-        self.heard.retain(|(_, at)| now.saturating_duration_since(*at).as_millis() < ALIVE_MS.into());
-        let count = self.heard.len();
-        self.turn = if count > TOLD { (self.turn + TOLD) % count } else { 0 };
-        let told = self.heard.iter().cycle().skip(self.turn).take(count.min(TOLD)).map(|(number, _)| *number);
-        let numbers = std::iter::once(self.ours[0]).chain(told).flat_map(u64::to_be_bytes);
-        let mut seal: Vec<u8> = numbers.collect();
+        self.renew(now);
+        let room = (TARGET_BYTES.saturating_sub(beacon.len() + OVERHEAD_BYTES) / 8).max(MIN_ECHOES);
+        let echoes = if beacon.is_empty() { Vec::new() } else { self.echoes(room, now) };
+        let mut seal: Vec<u8> = [self.ours[0]].into_iter().chain(echoes).flat_map(u64::to_be_bytes).collect();
         let tag = self.keys.get().own.tag(&[beacon, &seal].concat());
         seal.extend(tag);
         [beacon, &Field { seal }.encode_to_vec()].concat()
     }
 
-    /// The beacon in a message, if it counts.
-    pub fn open<'a>(&mut self, message: &'a [u8], now: Instant) -> Option<&'a [u8]> {
+    /// Checks a message, and remembers its sender's nonce.
+    pub fn open<'a>(&mut self, message: &'a [u8], now: Instant) -> Opened<'a> {
+        self.renew(now);
         let keys = self.keys.get();
-        let (beacon, seal) = split(message)?;
-        let Some(seal) = seal else { return keys.takes_open.then_some(beacon) };
-        has_made(keys.all(), beacon, &seal).then_some(())?;
-        let numbers = seal[..seal.len() - TAG_BYTES].chunks_exact(8);
-        let mut numbers = numbers.filter_map(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
-        self.remember(numbers.next()?, now);
-        let is_now = numbers.any(|number| self.ours.contains(&number));
-        (is_now || keys.takes_open).then_some(beacon)
+        let (beacon, seal) = match split(message) {
+            Some((beacon, None)) if keys.takes_open => return Opened::Fresh(beacon),
+            Some((beacon, Some(seal))) if has_made(keys.all(), beacon, &seal) => (beacon, seal),
+            Some(_) | None => return Opened::Rejected,
+        };
+        let nonces = seal[..seal.len() - TAG_BYTES].chunks_exact(8);
+        let mut nonces = nonces.filter_map(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
+        match nonces.next() {
+            None => return Opened::Rejected,
+            Some(nonce) if self.ours.contains(&nonce) => return Opened::Own,
+            Some(nonce) => self.remember(nonce, beacon, now),
+        }
+        match keys.takes_open || nonces.any(|nonce| self.ours.contains(&nonce)) {
+            true => Opened::Fresh(beacon),
+            false => Opened::Unconfirmed(beacon),
+        }
     }
 
     /// By what the sender of a message closes his cluster.
@@ -100,12 +132,38 @@ impl Seal {
         closer(message, Some(&*self.keys.get()))
     }
 
-    fn remember(&mut self, number: u64, now: Instant) {
-        let known = self.heard.iter().position(|(known, _)| *known == number);
-        match known {
-            Some(place) => self.heard[place].1 = now,
-            None if self.heard.len() < MAX_HEARD => self.heard.push((number, now)),
-            None => {}
+    fn renew(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(self.renewed);
+        if age >= RENEW {
+            self.ours = [number(), if age < 2 * RENEW { self.ours[0] } else { number() }];
+            self.renewed = now;
+            self.expire(now);
+        }
+    }
+
+    fn expire(&mut self, now: Instant) {
+        self.heard.retain(|_, it| now.saturating_duration_since(it.received).as_millis() < ALIVE_MS.into());
+    }
+
+    /// The `room` nonces that have waited longest for an echo.
+    fn echoes(&mut self, room: usize, now: Instant) -> Vec<u64> {
+        self.expire(now);
+        self.sent += 1;
+        let mut queue: Vec<_> = self.heard.iter_mut().collect();
+        queue.sort_by_key(|(_, it)| (it.is_challenge, it.echoed_in));
+        queue.iter_mut().take(room).for_each(|(_, it)| it.echoed_in = self.sent);
+        self.owes_echo = queue.iter().any(|(_, it)| it.echoed_in == 0);
+        queue.iter().take(room).map(|(nonce, _)| **nonce).collect()
+    }
+
+    fn remember(&mut self, nonce: u64, beacon: &[u8], now: Instant) {
+        let is_challenge = beacon.is_empty();
+        let limit = if is_challenge { MAX_CHALLENGES } else { 2 * MAX_CHALLENGES };
+        if let Some(known) = self.heard.get_mut(&nonce) {
+            (known.received, known.is_challenge) = (now, is_challenge);
+        } else if self.heard.len() < limit {
+            self.heard.insert(nonce, Nonce { received: now, is_challenge, echoed_in: 0 });
+            self.owes_echo = true;
         }
     }
 }
@@ -148,7 +206,7 @@ fn has_made<'a>(mut keys: impl Iterator<Item = &'a ClusterKey>, beacon: &[u8], s
 }
 
 /// A number that nobody guesses: the hasher's keys come from the system's random source.
-fn number() -> u64 {
+pub fn number() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
@@ -171,25 +229,20 @@ mod tests {
         let mut stranger = seal(&folder, 2, "");
         let now = Instant::now();
         let first = there.close(b"", now);
-        assert_eq!(here.open(&first, now), None, "it may be of last year");
+        assert_eq!(here.open(&first, now), Opened::Unconfirmed(b""), "it may be of last year");
         // It has heard nothing of us, and then it has.
-        assert_eq!(here.open(&there.close(&[8, 1], now), now), None);
+        assert_eq!(here.open(&there.close(&[8, 1], now), now), Opened::Unconfirmed(&[8, 1]));
         there.open(&here.close(b"", now), now);
         let beacon = there.close(&[8, 1], now);
-        assert_eq!(here.open(&beacon, now), Some(&[8, 1][..]));
+        assert_eq!(here.open(&beacon, now), Opened::Fresh(&[8, 1]));
         stranger.open(&here.close(b"", now), now);
-        assert_eq!(here.open(&stranger.close(&[8, 1], now), now), None, "another key");
-        assert_eq!(here.open(&[8, 1], now), None, "no key");
+        assert_eq!(here.open(&stranger.close(&[8, 1], now), now), Opened::Rejected, "another key");
+        assert_eq!(here.open(&[8, 1], now), Opened::Rejected, "no key");
         let mut changed = beacon.clone();
         changed[1] = 2;
-        assert_eq!(here.open(&changed, now), None, "another beacon");
+        assert_eq!(here.open(&changed, now), Opened::Rejected, "another beacon");
         // Somebody has recorded it.
-        let mut later = now;
-        for _ in 0..2 {
-            later += RENEW;
-            here.close(b"", later);
-        }
-        assert_eq!(here.open(&beacon, later), None);
+        assert_eq!(here.open(&beacon, now + 2 * RENEW), Opened::Unconfirmed(&[8, 1]));
     }
 
     #[test]
@@ -208,21 +261,33 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (mut here, mut next) = (seal(&folder, 1, "\nopen"), seal(&folder, 1, ""));
         let now = Instant::now();
-        assert_eq!(here.open(&[8, 1], now), Some(&[8, 1][..]));
-        assert_eq!(here.open(&next.close(&[8, 1], now), now), Some(&[8, 1][..]));
+        assert_eq!(here.open(&[8, 1], now), Opened::Fresh(&[8, 1]));
+        assert_eq!(here.open(&next.close(&[8, 1], now), now), Opened::Fresh(&[8, 1]));
     }
 
     #[test]
-    fn of_many_machines_each_has_its_turn() {
+    fn a_beacon_is_answered_at_once_however_many_machines_challenge() {
         let folder = tempfile::tempdir().unwrap();
-        let mut here = seal(&folder, 1, "");
+        let [mut member, mut copy] = [(); 2].map(|()| seal(&folder, 1, ""));
         let now = Instant::now();
-        let mut others: Vec<Seal> = (0..40).map(|_| seal(&folder, 1, "")).collect();
-        for other in &mut others {
-            assert_eq!(here.open(&other.close(b"", now), now), None);
+        (0..20_000).for_each(|nonce| member.remember(nonce, b"", now));
+        member.open(&copy.close(&[8, 2], now), now);
+        for _ in 0..3 {
+            assert_eq!(copy.open(&member.close(&[8, 1], now), now), Opened::Fresh(&[8, 1]));
         }
-        let messages: Vec<Vec<u8>> = (0..5).map(|_| here.close(&[8, 1], now)).collect();
-        let hears = |other: &mut Seal| messages.iter().any(|message| other.open(message, now).is_some());
-        assert!(others.iter_mut().all(hears));
+    }
+
+    #[test]
+    fn every_challenge_is_echoed_before_any_is_repeated() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut member = seal(&folder, 1, "");
+        let now = Instant::now();
+        (0..5000).for_each(|nonce| member.remember(nonce, b"", now));
+        let mut echoed = Vec::new();
+        while member.owes_echo() {
+            echoed.extend(member.echoes(100, now));
+        }
+        assert!(echoed.into_iter().eq(0..5000));
+        assert!(member.close(&[8, 1], now).len() <= TARGET_BYTES);
     }
 }
