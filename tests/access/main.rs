@@ -14,5 +14,6 @@ mod key_files;
 mod members;
 mod open_ports;
 mod protected_keys;
+mod replacement;
 mod restored;
 mod revocation;

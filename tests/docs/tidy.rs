@@ -23,7 +23,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/key",          "proa-key",          Kind::Pure, &[]),
     ("src/net",          "proa-net",          Kind::Io,   &["proa-base", "proa-etcd-api", "proa-key"]),
     ("src/etcd/member",  "proa-etcd-member",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
-    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
+    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net", "proa-update-model"]),
     ("src/etcd/client",  "proa-etcd-client",  Kind::Io,   &["proa-etcd-api", "proa-key", "proa-net"]),
     ("src/fleet/daemon", "proa-fleet-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-net", "proa-metrics"]),
     ("src/network/model",  "proa-network-model",  Kind::Pure, &["proa-fleet-model"]),

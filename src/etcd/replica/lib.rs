@@ -25,6 +25,7 @@ mod input;
 mod look;
 mod output;
 mod reads;
+pub mod repair;
 mod replica;
 pub mod suppression;
 mod withdraw;

@@ -8,14 +8,14 @@
 use std::time::Duration;
 
 use proa_etcd_member::node::{MemberChange, Node};
-use proa_etcd_member::peer::question::{Entry, ask_entry};
+use proa_etcd_member::peer::question::{Entry, MIN_RETRY, ask_entry};
 use proa_net::tls::server::PeerTls;
 use tokio::sync::watch;
 
 use crate::lan::LanConfig;
+use crate::{replacement, seal};
 
-/// Pause between two tries: what is waited for takes seconds (a member must be
-/// silent for ten) or a person.
+/// The interval between a learner's requests for promotion.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
 /// Asks the members to be let in, for as long as it takes; returns the peer URLs
@@ -24,22 +24,25 @@ pub async fn seek(
     lan: &LanConfig,
     cluster_id: u64,
     tls: &PeerTls,
-    peer_urls: watch::Receiver<Vec<String>>,
+    mut peer_urls: watch::Receiver<Vec<String>>,
 ) -> Vec<String> {
-    let mut told = String::new();
+    replacement::wait_for_successor(lan, &mut peer_urls).await;
+    let (mut told, mut leader, mut interval) = (String::new(), String::new(), MIN_RETRY);
     loop {
-        let urls = peer_urls.borrow().clone();
+        let mut urls = peer_urls.borrow().clone();
+        urls.sort_by_key(|url| *url != leader);
         let (asked, own, size, client) = (urls.clone(), lan.peer_url.clone(), lan.size, tls.client.clone());
         let answer = tokio::task::spawn_blocking(move || {
             asked.iter().find_map(|url| match ask_entry(url, client.as_ref(), cluster_id, &own, size) {
                 Ok(Entry::NotLeader) | Err(_) => None,
-                Ok(entry) => Some(entry),
+                Ok(entry) => Some((url.clone(), entry)),
             })
         });
         match answer.await {
-            Ok(Some(Entry::Welcome)) => return urls,
-            Ok(Some(Entry::Again)) => continue,
-            Ok(Some(Entry::Wait(why))) => {
+            Ok(Some((_, Entry::Welcome))) => return urls,
+            Ok(Some((_, Entry::Again))) => continue,
+            Ok(Some((url, Entry::Wait(why)))) => {
+                (leader, interval) = (url, Entry::retry_after(&why));
                 // Numbers in it change all the time; only the words are news.
                 let words: String = why.chars().filter(|c| !c.is_ascii_digit()).collect();
                 if words != told {
@@ -48,9 +51,11 @@ pub async fn seek(
                 }
             }
             // No leader at the moment, or nobody heard yet.
-            Ok(Some(Entry::NotLeader) | None) | Err(_) => {}
+            Ok(Some((_, Entry::NotLeader)) | None) | Err(_) => {}
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        // The jitter spreads machines that booted together, so that one of them polls every few seconds.
+        let percent = 50 + (seal::number() % 100) as u32;
+        tokio::time::sleep(interval * percent / 100).await;
     }
 }
 

@@ -47,7 +47,7 @@ async fn record_seen(node: Node, record: IdentityRecord) -> bool {
         || node.propose_as_member(Command { op: Some(Op::Put(put)) }).await.is_ok()
 }
 
-fn read(node: &Node, request: &RangeRequest) -> Vec<KeyValue> {
+pub(crate) fn read(node: &Node, request: &RangeRequest) -> Vec<KeyValue> {
     let now = node.view();
     let read = proa_etcd_store::range(&now.view, now.head, request);
     read.expect("the newest revision is neither compacted nor in the future").kvs

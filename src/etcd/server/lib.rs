@@ -30,6 +30,7 @@ pub mod overhear;
 mod place;
 pub mod proxy;
 pub mod relay;
+mod replacement;
 mod run;
 mod seal;
 mod self_signed;

@@ -10,7 +10,9 @@ use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_api::mvccpb::Event;
 use proa_etcd_api::url::{self, Address, is_on_network};
 use proa_etcd_member::log_dir::{self, LogDirError};
-use proa_etcd_member::node::{Bootstrap, EventSink, Node, NodeConfig, NodeError, follow_leaders, is_member};
+use proa_etcd_member::node::{
+    Bootstrap, EventSink, Node, NodeConfig, NodeError, REMOVED, follow_leaders, is_member,
+};
 use proa_etcd_member::watch::hub::{self, Hub};
 use proa_net::host;
 use proa_net::listener::{Listen, Listener};
@@ -36,7 +38,7 @@ use crate::space::{self, Space};
 use crate::takeover::{self, TakeoverError};
 use crate::v2::V2;
 use crate::watchdog::Watchdog;
-use crate::{compaction, copy, enter, listen, logging};
+use crate::{compaction, copy, enter, listen, logging, replacement};
 
 /// How long requests that were taken in hold up the end of the member. They take
 /// milliseconds; where there is no majority they would take until they time out.
@@ -226,6 +228,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         }
     }
     takeover::check(&config.data_dir)?;
+    replacement::archive_if_removed(config)?;
     log_dir::settle(&config.data_dir, config.log_dir.as_deref())?;
     let lan = lan_config(config, machine)?;
     let place = tokio::select! {
@@ -264,8 +267,9 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
     for (listener, tls) in metrics_listeners {
         tokio::spawn(listen::serve_metrics(listener, tls, Arc::clone(&front)));
     }
-    if let Some(lan) = lan {
-        tokio::spawn(announce(lan, node.clone()));
+    if let Some(lan) = &lan {
+        tokio::spawn(replacement::update_policy(node.clone(), config.replace_member_after));
+        tokio::spawn(announce(lan.clone(), node.clone()));
         claim.inspect(JoinHandle::abort);
         tokio::spawn(enter::settle(node.clone(), config.advertise_peer_urls.clone()));
     }
@@ -279,6 +283,9 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         }
         stopped = status.wait_for(|status| status.stopped.is_some()) => {
             let why = stopped.ok().and_then(|status| status.stopped.clone());
+            if let Some(lan) = lan.filter(|_| why.as_deref() == Some(REMOVED)) {
+                replacement::record_removal(&lan, node.now().cluster_id)?;
+            }
             Err(RunError::Stopped(why.unwrap_or_else(|| "the raft node exited".into())))
         }
     }

@@ -73,6 +73,7 @@ pub(super) fn share<D: Disk, S>(
         v2_sink: OnceLock::new(),
         tokens: OnceLock::new(),
         answerer: OnceLock::new(),
+        replacement: Mutex::default(),
         peers: OnceLock::new(),
         applied_bytes: watch::channel(0).0,
         is_view_newest: AtomicBool::new(false),

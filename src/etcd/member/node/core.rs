@@ -84,6 +84,7 @@ pub(super) struct State {
     pub(super) copying: bool,
     pub(super) ticks: u64,
     pub(super) early: super::early::Early,
+    pub(super) standbys: super::standby::Standbys,
     farewell: Option<u64>,
     /// Who is sent to and is no member here, until this tick: removed ones (who
     /// asked for its own removal is owed an answer), and those not known yet.
@@ -247,9 +248,7 @@ impl Core {
             }
             Incoming::Question { question, source, reply } => self.on_stranger(question, source, reply),
             Incoming::Removed => {
-                self.shared.fail(
-                    "this member was removed from the cluster; its data directory can no longer be used",
-                );
+                self.shared.fail(super::REMOVED);
                 return false;
             }
         }
@@ -321,6 +320,7 @@ impl Core {
         self.replica.tick();
         self.state.ticks += 1;
         self.check_storage();
+        self.track_followers();
         self.elect_early();
         self.look_at_room();
         self.state.reads.tidy();
@@ -343,8 +343,7 @@ impl Core {
             self.publish_myself();
         }
         if self.state.farewell.is_some_and(|end| self.state.ticks >= end) {
-            self.shared
-                .fail("this member was removed from the cluster; its data directory can no longer be used");
+            self.shared.fail(super::REMOVED);
             return false;
         }
         true

@@ -100,15 +100,27 @@ impl Core {
             true => Duration::ZERO,
             false => self.tick.saturating_mul(u32::try_from(self.silent_ticks(id)).unwrap_or(u32::MAX)),
         };
-        match admit(&self.told_membership(), peer_url, size, &silent) {
+        let is_listed =
+            self.membership.members.values().flat_map(|it| &it.peer_urls).any(|it| it == peer_url);
+        let step = match self.dead_member(size).filter(|_| !is_listed) {
+            Some(id) => {
+                let silent_s = silent(id).as_secs();
+                tracing::warn!("replacing member {id:x}, which has been unreachable for {silent_s} s");
+                Step::Change(MemberChange::Remove { id })
+            }
+            None => admit(&self.told_membership(), peer_url, size, &silent),
+        };
+        // A machine at a member's address is the only one that can proceed, so it is not slowed down.
+        let interval = if is_listed { Duration::ZERO } else { self.standby_interval(peer_url) };
+        match step {
             Step::Welcome => reply(Entry::Welcome.encode()),
-            Step::Wait(why) => reply(Entry::Wait(why).encode()),
+            Step::Wait(why) => reply(Entry::wait_for(&why, interval).encode()),
             Step::Change(change) => {
                 tracing::info!("the machine at {peer_url} requested to join: {change:?}");
                 let done = move |done: Result<_, proa_etcd_api::EtcdError>| {
                     let entry = match done {
                         Ok(_) => Entry::Again,
-                        Err(error) => Entry::Wait(error.to_string()),
+                        Err(error) => Entry::wait_for(&error.to_string(), interval),
                     };
                     reply(entry.encode());
                 };

@@ -54,6 +54,7 @@ mod restore;
 mod shared;
 #[cfg(test)]
 mod simulation;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -68,7 +69,8 @@ pub use look::Seen;
 pub use meta::write_durably;
 pub use proa_etcd_replica::health::{DiskSpace, Fault, Health};
 pub use restore::{NewMember, create_from, create_stranger};
+pub use standby::ReplacementPolicy;
 pub use types::{
-    Answerer, AuthStamp, Bootstrap, EventSink, MemberChange, MembersChanged, NodeConfig, ReadView, Status,
-    TokenGranted, TokenSink, V2Applied, V2Sink,
+    Answerer, AuthStamp, Bootstrap, EventSink, MemberChange, MembersChanged, NodeConfig, REMOVED, ReadView,
+    Status, TokenGranted, TokenSink, V2Applied, V2Sink,
 };

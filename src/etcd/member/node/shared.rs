@@ -71,6 +71,7 @@ pub(super) struct Shared {
     pub(super) tokens: OnceLock<TokenSink>,
     pub(super) v2_sink: OnceLock<V2Sink>,
     pub(super) answerer: OnceLock<Answerer>,
+    pub(super) replacement: Mutex<super::ReplacementPolicy>,
     pub(super) peers: OnceLock<Peers>,
     /// Bytes of the entries that were applied since the start; told of each MiB.
     pub(super) applied_bytes: watch::Sender<u64>,

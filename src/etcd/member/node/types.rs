@@ -14,6 +14,10 @@ use crate::database::StoredView;
 use proa_net::listener::Listen;
 use proa_net::tls::server::PeerTls;
 
+/// The value of [`Status::stopped`] after a removal.
+pub const REMOVED: &str =
+    "this member was removed from the cluster; its data directory can no longer be used";
+
 /// What one member is started with.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

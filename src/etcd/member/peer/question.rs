@@ -27,6 +27,13 @@ const MAX_ANSWER_BYTES: u32 = 1 << 20;
 /// a round through the log.
 const PATIENCE: Duration = Duration::from_secs(8);
 
+/// Precedes the polling interval in [`Entry::Wait`]. It is part of the text because older releases reject
+/// unknown responses.
+const RETRY_HINT: &str = "; retrying in about ";
+/// The polling interval of a standby without a hint.
+pub const MIN_RETRY: Duration = Duration::from_secs(3);
+const MAX_RETRY: Duration = Duration::from_secs(600);
+
 /// What is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
@@ -88,6 +95,21 @@ impl Question {
 }
 
 impl Entry {
+    /// A refusal that tells the standby when to poll again.
+    pub fn wait_for(why: &str, interval: Duration) -> Self {
+        match interval > MIN_RETRY {
+            true => Self::Wait(format!("{why}{RETRY_HINT}{} s", interval.as_secs())),
+            false => Self::Wait(why.to_owned()),
+        }
+    }
+
+    /// The polling interval in the text of a refusal.
+    pub fn retry_after(text: &str) -> Duration {
+        let seconds =
+            text.rsplit_once(RETRY_HINT).and_then(|(_, rest)| rest.strip_suffix(" s")?.parse().ok());
+        Duration::from_secs(seconds.unwrap_or(0)).clamp(MIN_RETRY, MAX_RETRY)
+    }
+
     /// Its bytes.
     pub fn encode(&self) -> Bytes {
         let (code, text) = match self {
@@ -279,6 +301,14 @@ mod tests {
             let _ = Question::decode(Bytes::from(bytes.clone()));
             let _ = Known::decode(1, Bytes::from(bytes.clone()));
             let _ = Entry::decode(Bytes::from(bytes));
+        }
+    }
+
+    #[test]
+    fn a_refusal_carries_a_bounded_polling_interval() {
+        for (given_s, want_s) in [(0, 3), (50, 50), (9999, 600)] {
+            let Entry::Wait(text) = Entry::wait_for("full", Duration::from_secs(given_s)) else { panic!() };
+            assert_eq!(Entry::retry_after(&text).as_secs(), want_s, "{text}");
         }
     }
 

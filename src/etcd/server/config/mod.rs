@@ -89,6 +89,8 @@ pub struct Config {
     pub snapshot_count: u64,
     /// `--strict-reconfig-check`.
     pub strict_reconfig: bool,
+    /// `--replace-member-after`; zero disables replacement.
+    pub replace_member_after: Duration,
     /// `--quota-backend-bytes`, with its default filled in.
     pub quota_bytes: u64,
     /// `--max-request-bytes`.
@@ -211,6 +213,9 @@ impl Config {
         };
         let mut warnings = Vec::new();
         warnings.extend(without_effect(settings));
+        if discovery.is_none() && settings.source("replace-member-after") != Source::Default {
+            warnings.push("--replace-member-after has no effect without --discovery=lan://...".to_owned());
+        }
         let is_there = has_member(&data_dir);
         // Whoever has data starts whatever is known of the first members.
         let patience = if is_there { Duration::ZERO } else { RESOLVE_PATIENCE };
@@ -286,6 +291,7 @@ impl Config {
                 0 => DEFAULT_SNAPSHOT_COUNT,
                 count => count,
             },
+            replace_member_after: settings.duration("replace-member-after"),
             strict_reconfig: settings.is_on("strict-reconfig-check"),
             quota_bytes: match settings.parsed::<i64>("quota-backend-bytes") {
                 0 => DEFAULT_QUOTA_BYTES,

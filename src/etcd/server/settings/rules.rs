@@ -17,6 +17,13 @@ pub(super) fn urls(value: &str) -> Result<(), String> {
     list(value).iter().try_for_each(|item| url::parse(item).map(drop))
 }
 
+pub(super) fn replacement_timeout(value: &str) -> Result<(), String> {
+    match proa_base::duration::parse(value) {
+        Ok(timeout) if timeout.is_zero() || timeout.as_secs() >= 5 => Ok(()),
+        Ok(_) | Err(_) => Err("expected a duration of at least 5s, such as 30m, or 0".to_owned()),
+    }
+}
+
 pub(super) fn metrics(value: &str) -> Result<(), String> {
     one_of(value, &["basic", "extensive"])
 }

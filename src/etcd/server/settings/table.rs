@@ -84,6 +84,8 @@ pub const PROGRAM: Program = Program {
         setting("auth-token", "simple", "token type: simple, or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=10m", auth_token),
         setting("host-whitelist", "*", "Host headers accepted in requests without TLS; * accepts any", checks::any),
         setting("cors", "*", "origins allowed by CORS; * allows any", checks::any),
+        setting("replace-member-after", "30m", "with --discovery=lan://..., time after which a standby machine replaces an \
+             unreachable member; 0 disables it", replacement_timeout),
         switch("strict-reconfig-check", "true", "reject membership changes that could cause a loss of quorum", checks::boolean),
         unused!(switch, "pre-vote", "true", "pre-vote is always enabled", checks::boolean),
         switch("enable-v2", "true", "also serve the v2 API", checks::boolean),
