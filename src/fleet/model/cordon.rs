@@ -4,6 +4,7 @@ use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
+use crate::disruption::{Disruption, disruption};
 use crate::engine::explain;
 use crate::handover;
 use crate::registry::CordonRecord;
@@ -24,6 +25,9 @@ pub struct Cordon {
     pub record: CordonRecord,
     /// The units that are still there, except global and pinned ones: they stay.
     pub remaining: Vec<Remaining>,
+    /// The effect of a reboot now; only during a drain, and not in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disruption: Option<Disruption>,
 }
 
 /// A unit on a machine that is to be emptied.
@@ -39,6 +43,12 @@ pub struct Remaining {
 
 /// One machine's cordon; `None` when it has none.
 pub fn cordon(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
+    let cordon = summary(cluster, machine)?;
+    let disruption = cordon.record.drain.then(|| disruption(cluster, machine, &cordon.remaining));
+    Some(Cordon { disruption, ..cordon })
+}
+
+fn summary(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     let record = cluster.cordons().get(&machine)?.clone();
     let stuck = if record.drain { explain(cluster) } else { Default::default() };
     let units = cluster.schedule().get(&machine).into_iter().flatten();
@@ -57,12 +67,12 @@ pub fn cordon(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     let remaining = units
         .filter(|(name, _)| !is_global(*name) && !stays_in_drain(cluster, name))
         .map(|(name, _)| Remaining { name: name.to_string(), reason: reason(name).unwrap_or_default() });
-    Some(Cordon { machine_id: machine.to_string(), record, remaining: remaining.collect() })
+    Some(Cordon { machine_id: machine.to_string(), record, remaining: remaining.collect(), disruption: None })
 }
 
 /// All cordons, by machine.
 pub fn cordons(cluster: &Cluster) -> Vec<Cordon> {
-    cluster.cordons().keys().filter_map(|machine| cordon(cluster, *machine)).collect()
+    cluster.cordons().keys().filter_map(|machine| summary(cluster, *machine)).collect()
 }
 
 /// What is wrong with a cordon that somebody asks for.

@@ -14,6 +14,7 @@ pub mod api;
 pub mod cluster;
 mod commit;
 pub mod cordon;
+pub mod disruption;
 pub mod engine;
 pub mod exec;
 pub mod glob;
