@@ -5,6 +5,10 @@
 
 use std::time::Duration;
 
+/// A new learner first contacts all members, the dead one included. With less time for that, standbys would
+/// keep replacing each other.
+const MIN_LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// One member as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observed {
@@ -24,8 +28,10 @@ pub struct Observed {
 ///
 /// A `timeout` of zero disables replacement.
 pub fn choose_dead(members: &[Observed], size: usize, timeout: Duration) -> Option<u64> {
-    let is_dead =
-        |it: &&Observed| !timeout.is_zero() && it.silent >= timeout && !it.is_active && !it.is_rebooting;
+    let is_dead = |it: &&Observed| {
+        let limit = if it.is_voter { timeout } else { timeout.max(MIN_LEARNER_TIMEOUT) };
+        !timeout.is_zero() && it.silent >= limit && !it.is_active && !it.is_rebooting
+    };
     let (dead, others): (Vec<&Observed>, Vec<&Observed>) = members.iter().partition(is_dead);
     let voters = members.iter().filter(|it| it.is_voter);
     let has_quorum = 2 * voters.clone().filter(|it| it.is_active).count() > voters.count();
@@ -46,7 +52,7 @@ mod tests {
             is_active: "aA".contains(kind),
             silent: Duration::from_secs(match kind {
                 'a' | 'A' => 0,
-                's' => 59,
+                's' | 'S' => 59,
                 _ => 60,
             }),
             is_rebooting: kind == 'r',
@@ -69,6 +75,7 @@ mod tests {
             ("the second of those",         "aaad",  5, 60, Some(4)),
             ("another one is rebooting",    "aaard", 5, 60, None),
             ("another one is joining",      "aaaAd", 5, 60, None),
+            ("the replacement is starting", "aaS",   3, 5,  None),
             ("the replacement died",        "aaD",   3, 60, Some(3)),
             ("an operator's extra learner", "aaaD",  3, 60, None),
         ];
