@@ -194,6 +194,7 @@ prove: media
 	$(cargo_test) --test laws -- --ignored
 	PROA_SEQUENCES=1000 $(cargo_test) --test fleet -- --nocapture sequences::
 	PROA_UPDATE_KILLS=200 $(release_test) --test update -- --nocapture kill::
+	$(release_test) --test update --test access -- --nocapture --ignored rollout_simulation:: replacement::
 	PROA_BAD_RELEASES=all PROA_POWER_CUTS=30 PROA_RESTARTS=50 $(if $(RELEASED),PROA_RELEASED="$(RELEASED)") \
 		$(machine_test) --include-ignored
 	tests/package/readme.sh

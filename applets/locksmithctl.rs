@@ -33,7 +33,7 @@ const COMMANDS: [(&str, &str, &str); 6] = [
     ("status", "", "Show who holds the reboot lock, and what this machine's reboot is waiting for."),
     ("lock", "[ID]", "Acquire the lock for this machine or for ID, until it is unlocked."),
     ("unlock", "[ID]", "Release the lock held by this machine or by ID."),
-    ("set-max", "N", "Set how many machines may reboot at the same time."),
+    ("set-max", "N", "Set how many machines may reboot at the same time, or auto (the default)."),
     ("reboot", "", "Acquire the lock, drain this machine, transfer the store's leadership and reboot."),
     ("clear", "VERSION", "Allow machines to boot a release that is marked as failed or suspect."),
 ];
@@ -206,6 +206,12 @@ async fn run(line: &Line, words: &[&str]) -> Result<String, String> {
             done.map(|()| String::new()).map_err(|error| told("unlocking", &error))
         }
         ["set-max"] => Err("New maximum value must be set.".to_owned()),
+        ["set-max", "auto"] if !group.is_empty() => {
+            Err(format!("Lock group {group:?} needs a number; only the cluster-wide lock (--group=) scales."))
+        }
+        ["set-max", "auto"] => {
+            command::set_max_auto(&store()?).await.map_err(|error| told("setting value", &error))
+        }
         ["set-max", number] => {
             let max = number.parse().map_err(|_| format!("Invalid maximum value: {number}"))?;
             let done = command::set_max(&store()?, &group, max).await;

@@ -159,8 +159,15 @@ pub fn group(group: &Value) -> String {
     ];
     let settings = group["settings"].as_object();
     for (name, value) in settings.into_iter().flatten() {
-        let name = if name == "poll-interval-s" { "poll-interval" } else { name };
-        lines.push(vec![name.to_owned(), cell(value, "")]);
+        let (name, value) = match name.as_str() {
+            "auto-concurrency" => continue,
+            "max-concurrent" if group["settings"]["auto-concurrency"] == true => {
+                ("max-concurrent", "auto".to_owned())
+            }
+            "poll-interval-s" => ("poll-interval", cell(value, "")),
+            name => (name, cell(value, "")),
+        };
+        lines.push(vec![name.to_owned(), value]);
     }
     if !group["rollout"]["halt"].is_null() {
         lines.push(vec!["halted".to_owned(), time(group, "/rollout/halt/unix_s")]);

@@ -293,7 +293,12 @@ pub fn offer(got: &Got, release: &Release) -> String {
 pub fn nothing(got: &Got) -> String {
     let request = Request::parse(&got.body).unwrap();
     let app = &request.apps[0];
-    let none = || CheckAnswer::NoUpdate { poll_interval_s: None, reason: String::new(), is_withdrawn: false };
+    let none = || CheckAnswer::NoUpdate {
+        poll_interval_s: None,
+        retry_after_s: None,
+        reason: String::new(),
+        is_withdrawn: false,
+    };
     let answer = AppResponse {
         app_id: app.app_id.clone(),
         status: "ok".to_owned(),

@@ -14,5 +14,6 @@ mod omaha;
 mod proxies;
 mod reboot_lock;
 mod rollback;
+mod rollout_simulation;
 mod tls;
 mod watchdog;

@@ -2,6 +2,7 @@
 //! FleetLock, machines that die, and a reboot through the whole gate.
 
 mod machine;
+mod scaling;
 
 use std::fs;
 use std::io::{Read, Write};

@@ -14,6 +14,8 @@ use crate::{Cluster, Consent, Result, observe, say};
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval at which idle machines are told to check, instead of waiting for their own poll.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// More idle machines lengthen that interval, because each check is a write to the store.
+const CHECKS_PER_INTERVAL: usize = 100;
 /// A rollout without any progress for this long is left to itself: longer than a drain, a boot and a rollback.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -100,7 +102,7 @@ pub async fn follow(cluster: &Cluster, version: &str) -> Result {
         }
         if Instant::now() >= next_check {
             observe::gather(idle.iter().map(|it| cluster.on(it).task(Task::CheckForUpdate)).collect()).await;
-            next_check = Instant::now() + CHECK_INTERVAL;
+            next_check = Instant::now() + CHECK_INTERVAL * (1 + idle.len() / CHECKS_PER_INTERVAL) as u32;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -176,11 +176,13 @@ impl Asker<'_> {
             }
             Some(CheckAnswer::Error(_)) | None if app.status != "ok" => Err(Error::Server(app.status)),
             Some(CheckAnswer::Error(status)) => Err(Error::Server(status)),
-            Some(CheckAnswer::NoUpdate { poll_interval_s, reason, is_withdrawn }) => {
+            Some(CheckAnswer::NoUpdate { poll_interval_s, retry_after_s, reason, is_withdrawn }) => {
                 if by_person && !reason.is_empty() {
                     tracing::info!("the update server offers no update: {reason}");
                 }
-                let poll_after = poll_interval_s.map(|seconds| Duration::from_secs(seconds.into()));
+                let retry_after_s = retry_after_s.filter(|_| self.config.is_poll_interval_default);
+                let poll_after =
+                    poll_interval_s.or(retry_after_s).map(|seconds| Duration::from_secs(seconds.into()));
                 Ok(Answer::Nothing { poll_after, reason, is_withdrawn })
             }
             Some(CheckAnswer::Update(update)) => Ok(Answer::Something(update)),

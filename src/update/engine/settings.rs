@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use proa_base::{
     cmdline, duration,
-    settings::{BadSetting, Program, Settings, checks, list, setting},
+    settings::{BadSetting, Program, Settings, Source, checks, list, setting},
 };
 use proa_etcd_client::{Client, Timeouts};
 use proa_net::{
@@ -84,7 +84,7 @@ pub const PROGRAM: Program = Program {
             "maximum time to hold the lock without rebooting; 0 means no limit",
             checks::duration,
         ),
-        setting("lock-interval", "30s", "interval between checks of the reboot lock", interval),
+        setting("lock-interval", "30s", "interval between reboot lock checks; the default scales", interval),
         setting(
             "foreign-lock-limit",
             "24h",
@@ -94,7 +94,8 @@ pub const PROGRAM: Program = Program {
         setting(
             "drain-timeout",
             "10m",
-            "timeout for draining units before a reboot; 0 means no limit",
+            "timeout for draining units before a reboot; 0 means no limit; by default, units that \
+             cannot move may stop sooner",
             checks::duration,
         ),
         setting(
@@ -313,6 +314,8 @@ pub struct Config {
     pub app_id: String,
     /// Mean time between two questions.
     pub poll_interval: Duration,
+    /// Whether the server may shorten it while this machine waits for its turn.
+    pub is_poll_interval_default: bool,
     /// A name for people.
     pub machine_alias: String,
     /// 32 hex digits, or nothing on a machine without identity.
@@ -389,6 +392,7 @@ impl Config {
             server: server.map(|server| crate::http::Url::parse(server).expect("checked by server")),
             group: text("group"),
             app_id: text("app-id"),
+            is_poll_interval_default: settings.source("poll-interval") == Source::Default,
             poll_interval: settings.duration("poll-interval"),
             machine_alias: text("machine-alias"),
             machine_id,

@@ -158,7 +158,8 @@ impl Omaha {
         let poll_interval_s = read.records.group.poll_interval_s;
         if let Err(refusal) = offer {
             let (reason, is_withdrawn) = (refusal.to_string(), refusal.is_of_release());
-            return CheckAnswer::NoUpdate { poll_interval_s, reason, is_withdrawn };
+            let retry_after_s = rollout::retry_after_s(&read.records, &refusal);
+            return CheckAnswer::NoUpdate { poll_interval_s, retry_after_s, reason, is_withdrawn };
         }
         let release = read.release.as_ref();
         let chosen =
@@ -173,7 +174,7 @@ impl Omaha {
             // It was there a moment ago.
             None => {
                 let reason = "the payload is gone".to_owned();
-                CheckAnswer::NoUpdate { poll_interval_s, reason, is_withdrawn: false }
+                CheckAnswer::NoUpdate { poll_interval_s, retry_after_s: None, reason, is_withdrawn: false }
             }
         }
     }
@@ -336,6 +337,7 @@ impl Omaha {
             instance,
             target,
             failed: known,
+            machines: usize::try_from(instances.count).unwrap_or(0),
             releases: releases.records.iter().map(|record| record.name().to_owned()).collect(),
         };
         Ok(Read {

@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use proa_base::text::printable;
 use proa_update_model::reboot::{
+    concurrency::{Concurrency, fixed_key},
     fleetlock,
     lease::{Phase, Record, Standing, holder_key, intent_key, standing},
     semaphore::Semaphore,
@@ -16,7 +17,7 @@ use super::{
     Error, Store,
     config::Config,
     round::{Asked, Outcome, Rounds, now_unix_s, tell},
-    store::{delete, forget, missing, put_without_lease},
+    store::{delete, forget, missing, put, put_without_lease},
 };
 
 /// Between two rounds of a reboot that a person waits for.
@@ -60,10 +61,14 @@ pub async fn status(store: &Store, group: &str) -> Result<Status, Error> {
     let records = store.records().await?;
     let holder = |id: &String| Told { id: id.clone(), why: explain(id, records.machines.get(id)) };
     let suspects = records.suspects.iter();
+    let mut intents = lock.holders().iter().filter_map(|id| records.machines.get(id)?.intent.as_ref());
+    let shared = intents.find(|intent| intent.is_shared);
+    let concurrency = shared.map_or(Concurrency::Fixed, |it| records.concurrency(group, &lock, &it.version));
+    let available = concurrency.free_slots(&lock, &records.machines);
     Ok(Status {
         group: group.to_owned(),
-        available: lock.semaphore,
-        max: lock.max,
+        available,
+        max: lock.max + (available - lock.semaphore),
         holders: lock.holders().iter().map(holder).collect(),
         suspects: suspects
             .map(|suspect| Told { id: suspect.version.clone(), why: suspect.reason.clone() })
@@ -171,9 +176,24 @@ pub async fn unlock(store: &Store, group: &str, holder: &str) -> Result<(), Erro
 /// # Errors
 /// When the number makes no sense, or the store does not answer.
 pub async fn set_max(store: &Store, group: &str, max: i64) -> Result<String, Error> {
+    Semaphore::default().set_max(max)?;
+    // Any other maximum is evidently an operator's. First, so that the lock never scales in between.
+    if group.is_empty() && max == 1 {
+        store.commit(Vec::new(), vec![put(&fixed_key(), Vec::new(), 0)]).await?;
+    }
     let (before, after): (Semaphore, Semaphore) =
         store.change(group, |lock| lock.set_max(max).map(Some)).await??;
     Ok(format!("Old-Max: {}\nMax: {}\n", before.max, after.max))
+}
+
+/// `set-max auto`: lets the cluster-wide lock scale with the cluster again.
+///
+/// # Errors
+/// The store does not respond.
+pub async fn set_max_auto(store: &Store) -> Result<String, Error> {
+    let (before, _) = store.change("", |lock| lock.set_max(1).map(Some)).await??;
+    store.commit(Vec::new(), vec![delete(&fixed_key())]).await?;
+    Ok(format!("Old-Max: {}\nMax: auto\n", before.max))
 }
 
 /// `reboot`: goes through the gate, and tells what it waits for. A round that

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proa_base::settings::{BadSetting, Settings};
+use proa_base::settings::{BadSetting, Settings, Source};
 use proa_update_model::reboot::{gate::Limits, window::Window};
 
 use super::machine;
@@ -91,6 +91,8 @@ pub struct Config {
     pub limits: Limits,
     /// Between two looks while nothing is to be done.
     pub interval: Duration,
+    /// Whether an operator has set it.
+    pub is_interval_explicit: bool,
     /// `HOST:PORT` for FleetLock, if it is to be served.
     pub fleetlock: Option<String>,
 }
@@ -154,10 +156,12 @@ impl Config {
             lease: settings.duration("lock-lease"),
             limits: Limits {
                 drain_s: settings.duration("drain-timeout").as_secs(),
+                is_drain_explicit: settings.source("drain-timeout") != Source::Default,
                 held_s: settings.duration("lock-limit").as_secs(),
                 foreign_s: settings.duration("foreign-lock-limit").as_secs(),
             },
             interval: settings.duration("lock-interval"),
+            is_interval_explicit: settings.source("lock-interval") != Source::Default,
             fleetlock: settings.given("fleetlock-listen").map(str::to_owned),
         })
     }

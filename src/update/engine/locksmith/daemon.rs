@@ -4,21 +4,17 @@ use std::{sync::Arc, time::Duration};
 
 use proa_base::notify::notify;
 use proa_net::tls::{Door, Pass};
-use proa_update_model::reboot::gate::Why;
+use proa_update_model::reboot::{gate::Why, pacing};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     Error, Store,
     config::{Config, Strategy},
     fleetlock,
-    round::{Asked, Outcome, Rounds, is_under_way},
+    round::{Asked, Outcome, Rounds},
 };
 use crate::watchdog;
 
-/// Between two steps on the way to a reboot.
-const STEP_PAUSE: Duration = Duration::from_millis(500);
-/// Between two looks while something is waited for.
-const WAIT_PAUSE: Duration = Duration::from_secs(3);
 /// After the lock was given back without a reboot: others have a turn.
 const TURN_PAUSE: Duration = Duration::from_secs(60);
 /// After an error; the original's first back-off.
@@ -104,7 +100,7 @@ async fn watch(config: &Config) -> Result<(), Error> {
             Ok(Outcome::Rested(Why::NothingPending)) if config.permit.strategy == Strategy::Off => {
                 (config.interval, for_people.clone())
             }
-            Ok(outcome) => (pause(config, outcome), outcome_line(outcome)),
+            Ok(outcome) => (pause(config, &mut rounds, outcome), outcome_line(outcome)),
             Err(error) => (ERROR_PAUSE, format!("cannot continue: {}", proa_base::cli::chain(error))),
         };
         if !line.is_empty() {
@@ -123,13 +119,12 @@ async fn watch(config: &Config) -> Result<(), Error> {
     }
 }
 
-fn pause(config: &Config, outcome: &Outcome) -> Duration {
+fn pause(config: &Config, rounds: &mut Rounds, outcome: &Outcome) -> Duration {
     match outcome {
-        Outcome::Acted => STEP_PAUSE,
+        Outcome::Acted => pacing::STEP,
         Outcome::GoesDown => DOWN_PAUSE,
         Outcome::LetGo(_) => TURN_PAUSE.min(config.interval),
-        outcome if is_under_way(outcome) => WAIT_PAUSE.min(config.interval),
-        Outcome::Rested(_) => config.interval,
+        Outcome::Rested(why) => rounds.pause(why),
     }
 }
 

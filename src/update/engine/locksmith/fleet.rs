@@ -5,7 +5,7 @@ use std::path::Path;
 use http::Method;
 use proa_etcd_api::url::{Address, Url};
 use proa_net::web::ask::{Answer, Place, ask};
-use proa_update_model::reboot::gate::Drain;
+use proa_update_model::reboot::{disruption::Disruption, gate::Drain};
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -30,6 +30,8 @@ struct Cordon {
     keep: bool,
     #[serde(default, skip_serializing)]
     remaining: Vec<Remaining>,
+    #[serde(default, skip_serializing)]
+    disruption: Disruption,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -39,28 +41,41 @@ struct Remaining {
     reason: String,
 }
 
+/// The state of this machine's drain.
+pub struct Report {
+    pub drain: Drain,
+    pub is_cordoned_by_us: bool,
+    pub disruption: Disruption,
+}
+
+impl From<Drain> for Report {
+    fn from(drain: Drain) -> Self {
+        Self { drain, is_cordoned_by_us: false, disruption: Disruption::default() }
+    }
+}
+
 /// How far this machine's units are, and whether its cordon is ours. Only who says
 /// that there is no cluster init has none: one that restarts has no socket either,
 /// and its units run on.
-pub async fn look(socket: Option<&Path>) -> (Drain, bool) {
-    let Some(socket) = socket else { return (Drain::Absent, false) };
+pub async fn look(socket: Option<&Path>) -> Report {
+    let Some(socket) = socket else { return Drain::Absent.into() };
     if !socket.exists() {
         let shown = socket.display();
         let text = format!(
             "{shown} does not exist (on a machine without fleetd, set update.fleet= to an empty value)"
         );
-        return (Drain::Unknown(text), false);
+        return Drain::Unknown(text).into();
     }
     match get(socket).await {
-        Err(error) => (Drain::Unknown(error.to_string()), false),
-        Ok(None) => (Drain::NotAsked, false),
+        Err(error) => Drain::Unknown(error.to_string()).into(),
+        Ok(None) => Drain::NotAsked.into(),
         Ok(Some(cordon)) => {
             let drain = match cordon.remaining.as_slice() {
                 _ if !cordon.drain => Drain::NotAsked,
                 [] => Drain::Done,
                 remaining => Drain::Remaining(tell(remaining)),
             };
-            (drain, cordon.by == BY)
+            Report { drain, is_cordoned_by_us: cordon.by == BY, disruption: cordon.disruption }
         }
     }
 }
@@ -88,14 +103,14 @@ pub async fn drain(socket: &Path, reason: &str) -> Result<(), Error> {
             Cordon { drain: true, by: BY.to_owned(), keep: true, ..persons }
         }
         Some(Cordon { keep, reason: old, .. }) if keep => {
-            Cordon { drain: true, reason: old, by: BY.to_owned(), keep, remaining: Vec::new() }
+            Cordon { drain: true, reason: old, by: BY.to_owned(), keep, ..Cordon::default() }
         }
         Some(_) | None => Cordon {
             drain: true,
             reason: reason.to_owned(),
             by: BY.to_owned(),
             keep: false,
-            remaining: Vec::new(),
+            ..Cordon::default()
         },
     };
     put(socket, &cordon).await

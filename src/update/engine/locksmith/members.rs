@@ -48,6 +48,7 @@ impl Members {
 /// When no member at all answers, or the cluster has no leader.
 pub async fn ask(store: &Store) -> Result<Members, Error> {
     let list = store.client.member_list(MemberListRequest { linearizable: true }).await?;
+    let learner = list.members.iter().find(|member| member.is_learner).map(|member| member.id);
     let voters: Vec<Member> =
         list.members.into_iter().filter(|member| !member.is_learner).take(MAX_MEMBERS).collect();
     let leaders = join_all(voters.iter().map(|member| leader_seen_by(store, member))).await;
@@ -60,7 +61,12 @@ pub async fn ask(store: &Store) -> Result<Members, Error> {
     let leader = leaders.iter().copied().flatten().next();
     let leads = |member: &&Member| Some(member.id) == leader;
     let leader_urls = voters.iter().find(leads).map_or_else(Vec::new, |member| member.client_urls.clone());
-    Ok(Members { voters: voters.iter().zip(&leaders).map(voter).collect(), own, leader, leader_urls })
+    let mut voters: Vec<Voter> = voters.iter().zip(&leaders).map(voter).collect();
+    // Two voters may reboot at the price of an outage, but not while a third member is joining.
+    if let (2, Some(id)) = (voters.len(), learner) {
+        voters.push(Voter { id, is_healthy: false, is_leaving: false });
+    }
+    Ok(Members { voters, own, leader, leader_urls })
 }
 
 /// This machine's own member. That a request fails never means that it has none: its

@@ -2,14 +2,16 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use proa_base::wall::wall_s;
 use proa_etcd_client::KeepAlive;
 use proa_update_model::reboot::{
+    concurrency::progress_key,
     gate::{Drain, Sight, Step, Why, next},
     lease::{self, Intent, Phase, Reap, Standing, holder_key, intent_key, suspect_key, turn_key},
+    pacing::Pacing,
     window,
 };
 
@@ -19,7 +21,9 @@ use super::{
     fleet,
     machine::{self, Bus},
     members::{self, Members},
-    store::{Lock, Records, Store, delete, exists, forget, missing, put_intent, put_suspect, put_turn},
+    store::{
+        Lock, Records, Store, delete, exists, forget, json, missing, put, put_intent, put_suspect, put_turn,
+    },
 };
 
 /// Who wants the reboot.
@@ -58,6 +62,9 @@ pub struct Rounds {
     foreign: BTreeMap<String, Instant>,
     /// Since when units are seen on their way, round after round, with the lock held.
     draining: Option<Instant>,
+    /// The lock's holders in the last round.
+    holders: Vec<String>,
+    pacing: Pacing,
 }
 
 impl Rounds {
@@ -72,6 +79,8 @@ impl Rounds {
             lease: None,
             foreign: BTreeMap::new(),
             draining: None,
+            holders: Vec::new(),
+            pacing: Pacing::new(config.is_interval_explicit.then_some(config.interval)),
             config,
         }
     }
@@ -79,6 +88,11 @@ impl Rounds {
     /// Told when an update waits.
     pub fn ready(&self) -> std::sync::Arc<tokio::sync::Notify> {
         self.bus.ready()
+    }
+
+    /// The pause after a round that had nothing to do.
+    pub fn pause(&mut self, why: &Why) -> Duration {
+        self.pacing.pause(why, &self.config.machine, &self.holders, crate::daemon::random())
     }
 
     /// One round.
@@ -94,40 +108,54 @@ impl Rounds {
         let mut records = self.store.records().await?;
         let mine = records.machines.get(&self.config.machine).and_then(|record| record.intent.clone());
         let pending = self.pending(mine.as_ref()).await?;
-        let members = match pending.is_some() || mine.is_some() {
-            true => self.members(&records).await?,
-            false => Members::none(),
-        };
-        let (drain, is_cordoned_by_us) = fleet::look(self.config.fleet.as_deref()).await;
-        if lock.semaphore.is_held_by(&self.config.machine) && matches!(drain, Drain::Remaining(_)) {
+        // A report is costly for fleetd, and of no use after the reboot.
+        let has_rebooted = mine.as_ref().is_some_and(|mine| mine.boot != self.boot);
+        let fleet::Report { drain, is_cordoned_by_us, disruption } =
+            fleet::look(self.config.fleet.as_deref().filter(|_| !has_rebooted)).await;
+        let mut members = if mine.is_some() { self.members(&records).await? } else { Members::none() };
+        if lock.semaphore.is_held_by(&self.config.machine)
+            && matches!(drain, Drain::Remaining(_) | Drain::Done)
+        {
             self.draining = draining.or_else(|| Some(Instant::now()));
         }
+        self.holders = lock.semaphore.holders().to_vec();
         self.adopt(&records);
         let foreign_s = self.foreign(&lock, &records);
         let verdicts = std::mem::take(&mut records.verdicts);
-        let step = next(&Sight {
-            me: &self.config.machine,
-            by: self.by(),
-            boot: &self.boot,
-            running: &self.running,
-            pending: pending.as_deref(),
-            good: self.good(mine.as_ref(), &members),
-            window: self.window(),
-            group: &self.config.group,
-            semaphore: &lock.semaphore,
-            records: &records.machines,
-            verdicts: &verdicts,
-            suspects: &records.suspects,
-            foreign_s: &foreign_s,
-            is_cordoned_by_us,
-            drain,
-            draining_s: self.draining.map_or(0, |since| since.elapsed().as_secs()),
-            voters: &members.voters,
-            member: members.own.clone(),
-            leader: members.leader,
-            now_unix_s: now_unix_s(),
-            limits: self.config.limits,
-        });
+        let version = pending.as_deref().unwrap_or_default();
+        let decide = |members: &Members| {
+            next(&Sight {
+                me: &self.config.machine,
+                by: self.by(),
+                boot: &self.boot,
+                running: &self.running,
+                pending: pending.as_deref(),
+                good: self.good(mine.as_ref(), members),
+                window: self.window(),
+                group: &self.config.group,
+                semaphore: &lock.semaphore,
+                records: &records.machines,
+                verdicts: &verdicts,
+                suspects: &records.suspects,
+                foreign_s: &foreign_s,
+                is_cordoned_by_us,
+                drain: drain.clone(),
+                disruption: &disruption,
+                concurrency: records.concurrency(&self.config.group, &lock.semaphore, version),
+                draining_s: self.draining.map_or(0, |since| since.elapsed().as_secs()),
+                voters: &members.voters,
+                member: members.own.clone(),
+                leader: members.leader,
+                now_unix_s: now_unix_s(),
+                limits: self.config.limits,
+            })
+        };
+        let mut step = decide(&members);
+        // Probing opens a connection to every member, so a waiting machine does it only for a free slot.
+        if mine.is_none() && matches!(step, Step::Claim(_)) {
+            members = self.members(&records).await?;
+            step = decide(&members);
+        }
         self.perform(step, &lock, &records, &members).await
     }
 
@@ -175,6 +203,8 @@ impl Rounds {
         };
         match member {
             0 => Ok(()),
+            // It was removed or replaced meanwhile.
+            member if members.voters.iter().all(|voter| voter.id != member) => Ok(()),
             member if is_back(member) => Ok(()),
             member => Err(format!("this machine's store member {member:x} has not rejoined yet")),
         }
@@ -227,7 +257,7 @@ impl Rounds {
             Step::Reap(reap) => self.reap(reap, lock, records).await?,
             Step::Claim(intent) => self.claim(&intent, records).await?,
             Step::TakeLock => {
-                let new = lock.semaphore.lock(&me)?;
+                let new = lock.semaphore.join(&me)?;
                 if self.store.swap(&self.config.group, lock, &new).await? {
                     tracing::info!("acquired the reboot lock");
                 }
@@ -343,6 +373,12 @@ impl Rounds {
         if intent.is_some() {
             self.store.commit(vec![records.unchanged(&intent_key(&me))], forget(&me)).await?;
         }
+        let back = intent.filter(|_| why == Why::Back);
+        if let Some(progress) = back.and_then(|intent| records.progress.after_reboot(intent, &self.running)) {
+            // Losing this race only delays the next slot.
+            let key = progress_key();
+            self.store.commit(vec![records.unchanged(&key)], vec![put(&key, json(&progress), 0)]).await?;
+        }
         if let Some((lease, _)) = self.lease.take() {
             self.store.revoke(lease).await;
         }
@@ -391,13 +427,4 @@ fn into(version: &str) -> String {
 /// Seconds since 1970.
 pub fn now_unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
-/// Whether it is worth looking again soon.
-pub fn is_under_way(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Acted | Outcome::GoesDown => true,
-        Outcome::Rested(why) => !matches!(why, Why::NothingPending | Why::Window(_) | Why::ByHand),
-        Outcome::LetGo(_) => false,
-    }
 }

@@ -15,6 +15,7 @@ use proa_etcd_api::{
 use proa_etcd_client::{Client, KeepAlive, Timeouts};
 use proa_net::web::ask::{Answer, Place, ask};
 use proa_update_model::reboot::{
+    concurrency::{Concurrency, Progress, fixed_key, progress_key},
     lease::{Intent, PREFIX, Record, Suspect, holder_key, intent_key, suspect_key, turn_key},
     semaphore::{Semaphore, key},
 };
@@ -23,8 +24,8 @@ use serde::Deserialize;
 use super::Error;
 use crate::{settings::Endpoints, store::FAILED_PREFIX};
 
-/// More records than any cluster has machines and releases; a longer answer is cut.
-const MAX_RECORDS: i64 = 4096;
+/// The records in one response: at most 1 MB.
+const PAGE_RECORDS: i64 = 4096;
 /// A swap that meets another one is tried again this often.
 const MAX_SWAPS: usize = 16;
 
@@ -60,6 +61,8 @@ pub struct Records {
     pub suspects: Vec<Suspect>,
     /// The lease of each machine's key.
     pub leases: BTreeMap<String, i64>,
+    /// The slots that releases have earned.
+    pub progress: Progress,
     revisions: BTreeMap<String, i64>,
 }
 
@@ -239,8 +242,17 @@ impl Store {
 
     async fn range(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
         let (key, range_end) = proa_etcd_client::prefix_range(prefix.as_bytes());
-        let request = RangeRequest { key, range_end, limit: MAX_RECORDS, ..RangeRequest::default() };
-        Ok(self.client.range(request).await?.kvs)
+        let mut request = RangeRequest { key, range_end, limit: PAGE_RECORDS, ..RangeRequest::default() };
+        let mut all = Vec::new();
+        loop {
+            let page = self.client.range(request.clone()).await?;
+            all.extend(page.kvs);
+            let Some(last) = all.last().filter(|_| page.more) else { return Ok(all) };
+            request.key = [&last.key[..], b"\0"].concat().into();
+            if request.revision == 0 {
+                request.revision = page.header.map_or(0, |header| header.revision);
+            }
+        }
     }
 
     /// Does all or nothing; `false` when a guard failed.
@@ -323,7 +335,8 @@ impl Store {
             keys.extend(is_it.then(|| String::from_utf8_lossy(&kv.key).into_owned()));
         }
         for key in &keys {
-            self.commit(Vec::new(), vec![delete(key)]).await?;
+            // The release starts with one machine again.
+            self.commit(Vec::new(), vec![delete(key), delete(&progress_key())]).await?;
         }
         Ok(keys.len())
     }
@@ -348,9 +361,20 @@ impl Records {
                     self.suspects.push(suspect);
                 }
             }
+            None if key == progress_key() => {
+                self.progress = serde_json::from_slice(&kv.value).unwrap_or_default()
+            }
             _ => {}
         }
         self.revisions.insert(key, kv.mod_revision);
+    }
+
+    /// The limit on reboots into `version` under the lock of `group`.
+    pub fn concurrency(&self, group: &str, semaphore: &Semaphore, version: &str) -> Concurrency {
+        match self.revisions.contains_key(&fixed_key()) {
+            true => Concurrency::Fixed,
+            false => self.progress.concurrency(group, semaphore, version),
+        }
     }
 
     /// That a key is as it was read, which may be absent.
@@ -389,7 +413,7 @@ fn guard(
 }
 
 /// Writes a key, under a lease unless that is 0.
-fn put(key: &str, value: Vec<u8>, lease: i64) -> RequestOp {
+pub fn put(key: &str, value: Vec<u8>, lease: i64) -> RequestOp {
     let put = PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..PutRequest::default() };
     RequestOp { request: Some(request_op::Request::RequestPut(put)) }
 }
@@ -426,7 +450,8 @@ pub fn forget(machine: &str) -> Vec<RequestOp> {
     vec![delete(&intent_key(machine)), delete(&holder_key(machine))]
 }
 
-fn json(record: &impl serde::Serialize) -> Vec<u8> {
+/// A record's value.
+pub fn json(record: &impl serde::Serialize) -> Vec<u8> {
     serde_json::to_vec(record).expect("records have string keys")
 }
 

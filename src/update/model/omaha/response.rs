@@ -45,6 +45,8 @@ pub enum CheckAnswer {
     NoUpdate {
         /// When to ask again, if the server has a wish.
         poll_interval_s: Option<u32>,
+        /// When a machine with the default polling interval should retry, because it only waits for its turn.
+        retry_after_s: Option<u32>,
         /// Why not, for people. An attribute of ours.
         reason: String,
         /// Whether a machine that has the release already is not to boot it, either. An
@@ -229,9 +231,10 @@ impl CheckAnswer {
             None => check,
         };
         match self {
-            Self::NoUpdate { poll_interval_s, reason, is_withdrawn } => {
+            Self::NoUpdate { poll_interval_s, retry_after_s, reason, is_withdrawn } => {
                 let check = polling(check.with("status", NO_UPDATE), *poll_interval_s);
                 check
+                    .with_some("retryafter", &retry_after_s.map(|it| it.to_string()).unwrap_or_default())
                     .with_some("reason", reason)
                     .with_some("withdrawn", if *is_withdrawn { "true" } else { "" })
             }
@@ -245,6 +248,7 @@ impl CheckAnswer {
             Some(OK) => Ok(Self::Update(Box::new(Update::read(check)?))),
             Some(NO_UPDATE) => Ok(Self::NoUpdate {
                 poll_interval_s: poll_interval(check),
+                retry_after_s: check.get("retryafter").and_then(|it| it.parse().ok()),
                 reason: check.text("reason"),
                 is_withdrawn: check.is_on("withdrawn"),
             }),

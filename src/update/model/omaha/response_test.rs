@@ -149,9 +149,11 @@ fn update() -> impl Strategy<Value = Update> {
 
 fn answer() -> impl Strategy<Value = CheckAnswer> {
     prop_oneof![
-        (any::<Option<u32>>(), text(), any::<bool>()).prop_map(|(poll_interval_s, reason, is_withdrawn)| {
-            CheckAnswer::NoUpdate { poll_interval_s, reason, is_withdrawn }
-        }),
+        (any::<[Option<u32>; 2]>(), text(), any::<bool>()).prop_map(
+            |([poll_interval_s, retry_after_s], reason, is_withdrawn)| {
+                CheckAnswer::NoUpdate { poll_interval_s, retry_after_s, reason, is_withdrawn }
+            }
+        ),
         update().prop_map(|update| CheckAnswer::Update(Box::new(update))),
         "error-[a-zA-Z]{1,20}".prop_map(CheckAnswer::Error),
     ]

@@ -183,6 +183,8 @@ pub fn judge(
             boot: String::new(),
             by: BY.to_owned(),
             since_unix_s: known.filter(|_| is_held).map_or(now_unix_s, |known| known.since_unix_s),
+            is_shared: false,
+            machines: 0,
         })),
     }
 }

@@ -11,10 +11,17 @@
 
 use std::collections::BTreeMap;
 
+use super::concurrency::Concurrency;
+use super::disruption::Disruption;
 use super::lease::{self, Intent, Phase, Reap, Record, Suspect};
 use super::quorum::{self, Short, Voter};
 use super::semaphore::Semaphore;
 use super::window;
+
+/// The default drain timeout for units that gain nothing from waiting: a few plans of the scheduler.
+const SETTLED_DRAIN_S: u64 = 15;
+/// The holders that a message names.
+const MAX_NAMED: usize = 4;
 
 /// How far this machine's units have left it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,6 +44,8 @@ pub struct Limits {
     /// For units to leave, from when they were asked to. After it the machine
     /// reboots with what nobody takes.
     pub drain_s: u64,
+    /// Whether an operator has set `drain_s`. Then it is never shortened, and also applies to a last replica.
+    pub is_drain_explicit: bool,
     /// For holding the lock without coming to the reboot. After it others have a turn.
     pub held_s: u64,
     /// For which a holder without any record is respected.
@@ -64,6 +73,8 @@ pub struct Sight<'a> {
     pub group: &'a str,
     /// The lock.
     pub semaphore: &'a Semaphore,
+    /// The limit on its holders.
+    pub concurrency: Concurrency,
     /// What the store has about machines, by id.
     pub records: &'a BTreeMap<String, Record>,
     /// Releases that failed or are suspect, and why.
@@ -76,6 +87,8 @@ pub struct Sight<'a> {
     pub is_cordoned_by_us: bool,
     /// This machine's units.
     pub drain: Drain,
+    /// The effect of a reboot on those that are still here.
+    pub disruption: &'a Disruption,
     /// For how long they have been watched on their way without a break, in seconds.
     pub draining_s: u64,
     /// The members of the store.
@@ -141,6 +154,10 @@ pub enum Why {
     OtherProgram,
     #[error("draining units: {0}")]
     Draining(String),
+    #[error("this machine has the last healthy replica of {0}")]
+    LastReplica(String),
+    #[error("other machines that run {0} are rebooting")]
+    PeersRebooting(String),
     #[error("cannot determine whether the drain is complete: {0}")]
     NoFleet(String),
     #[error("no healthy member can take over the store's leadership")]
@@ -252,7 +269,9 @@ fn before_reboot(sight: &Sight, mine: Option<&Intent>) -> Step {
         (None, _) if mine.is_none() && holds => give_up(Why::ByHand),
         (None, true) => Step::Claim(intent(sight, member, version, held_s)),
         // Another was faster. The claim goes, so that its time is that of the lock.
-        (_, false) if sight.semaphore.semaphore <= 0 => give_up(locked(sight)),
+        (_, false) if sight.concurrency.free_slots(sight.semaphore, sight.records) <= 0 => {
+            give_up(locked(sight))
+        }
         (None, false) => Step::Claim(intent(sight, member, version, 0)),
         (Some(_), false) => Step::TakeLock,
         (Some(mine), true) => with_lock(sight, mine, member, wait),
@@ -266,6 +285,7 @@ fn quorum_text(short: &Short) -> Why {
 fn locked(sight: &Sight) -> Why {
     match sight.semaphore.holders() {
         [] => Why::NoSlots,
+        holders if holders.len() > MAX_NAMED => Why::Locked("several other machines".to_owned()),
         holders => Why::Locked(holders.join(", ")),
     }
 }
@@ -279,11 +299,15 @@ fn intent(sight: &Sight, member: Option<u64>, version: &str, held_s: u64) -> Int
         boot: sight.boot.to_owned(),
         by: sight.by.to_owned(),
         since_unix_s: sight.now_unix_s - held_s.min(sight.now_unix_s),
+        is_shared: sight.concurrency != Concurrency::Fixed,
+        machines: 0,
     }
 }
 
 fn with_lock(sight: &Sight, mine: &Intent, member: Option<u64>, wait: impl Fn(Why) -> Step) -> Step {
-    let may_stay = sight.limits.drain_s > 0 && sight.draining_s >= sight.limits.drain_s;
+    let is_overdue = sight.limits.drain_s > 0 && sight.draining_s >= sight.limits.drain_s;
+    let is_settled = sight.disruption.is_settled && sight.draining_s >= SETTLED_DRAIN_S;
+    let may_stay = is_overdue || (is_settled && !sight.limits.is_drain_explicit);
     match &sight.drain {
         Drain::Absent | Drain::Done => {}
         Drain::NotAsked => return Step::Drain,
@@ -294,6 +318,15 @@ fn with_lock(sight: &Sight, mine: &Intent, member: Option<u64>, wait: impl Fn(Wh
         // No time makes this known.
         Drain::Unknown(text) => return wait(Why::NoFleet(text.clone())),
     }
+    let is_forced = mine.version.is_empty() || (is_overdue && sight.limits.is_drain_explicit);
+    for workload in &sight.disruption.workloads {
+        if !is_forced && workload.is_last_replica(sight.records) {
+            return wait(Why::LastReplica(workload.name.clone()));
+        }
+        if mine.is_shared && workload.is_at_budget(sight.records) {
+            return wait(Why::PeersRebooting(workload.name.clone()));
+        }
+    }
     if let Some(me) = member
         && sight.leader == Some(me)
         && sight.voters.len() > 1
@@ -303,5 +336,7 @@ fn with_lock(sight: &Sight, mine: &Intent, member: Option<u64>, wait: impl Fn(Wh
             None => wait(Why::NoSuccessor),
         };
     }
-    Step::Commit(Intent { phase: Phase::Rebooting, ..mine.clone() })
+    // A standby may have become a member during its drain.
+    let (member, machines) = (member.unwrap_or(0), sight.disruption.machines);
+    Step::Commit(Intent { phase: Phase::Rebooting, member, machines, ..mine.clone() })
 }

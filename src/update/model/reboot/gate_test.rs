@@ -3,13 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use super::concurrency::Concurrency;
+use super::disruption::{Disruption, Workload};
 use super::gate::{Drain, Limits, Sight, Step, Why, next};
 use super::lease::{self, Intent, Phase, Reap, Record, Suspect};
 use super::quorum::Voter;
 use super::semaphore::Semaphore;
 use super::window;
 
-const LIMITS: Limits = Limits { drain_s: 600, held_s: 3600, foreign_s: 0 };
+const LIMITS: Limits = Limits { drain_s: 600, is_drain_explicit: false, held_s: 3600, foreign_s: 0 };
 
 /// The parts of a sight that own something; a case changes what it is about.
 struct World {
@@ -23,6 +25,7 @@ struct World {
     foreign_s: BTreeMap<String, u64>,
     is_cordoned_by_us: bool,
     drain: Drain,
+    disruption: Disruption,
     draining_s: u64,
     member: Result<Option<u64>, String>,
     voters: Vec<Voter>,
@@ -45,6 +48,8 @@ fn intent(phase: Phase, boot: &str) -> Intent {
         boot: boot.to_owned(),
         by: "locksmithd".to_owned(),
         since_unix_s: 1000,
+        is_shared: false,
+        machines: 0,
     }
 }
 
@@ -65,6 +70,7 @@ fn ready() -> World {
         foreign_s: BTreeMap::new(),
         is_cordoned_by_us: true,
         drain: Drain::Done,
+        disruption: Disruption::default(),
         draining_s: 0,
         member: Ok(Some(1)),
         voters: vec![voter(1), voter(2), voter(3)],
@@ -103,6 +109,8 @@ fn step(world: &World) -> Step {
         foreign_s: &world.foreign_s,
         is_cordoned_by_us: world.is_cordoned_by_us,
         drain: world.drain.clone(),
+        concurrency: Concurrency::Fixed,
+        disruption: &world.disruption,
         draining_s: world.draining_s,
         voters: &world.voters,
         member: world.member.clone(),
@@ -331,4 +339,24 @@ fn foreign_holders_are_respected_as_long_as_was_asked_for() {
     check("for ever", fresh, foreign(0), Step::Rest(Why::Locked("old".to_owned())));
     check("longer", fresh, foreign(101), Step::Rest(Why::Locked("old".to_owned())));
     check("no longer", fresh, foreign(100), Step::Reap(Reap::Remove { holder: "old".to_owned() }));
+}
+
+#[test]
+fn the_default_drain_timeout_is_short_for_settled_units_and_spares_a_last_replica() {
+    let commit = || Step::Commit(intent(Phase::Rebooting, "boot 1"));
+    let stuck = || {
+        let cordoned = [("b".to_owned(), true)].into();
+        let web = Workload { name: "web".into(), is_service: true, peers: 1, healthy: 1, cordoned };
+        let disruption = Disruption { machines: 0, is_settled: true, workloads: vec![web] };
+        World { drain: Drain::Remaining("web".into()), draining_s: 15, disruption, ..ready() }
+    };
+    let explicit = |w: &mut World| w.limits.is_drain_explicit = true;
+    check("settled", stuck, |_| {}, commit());
+    check("explicit timeout", stuck, explicit, Step::Rest(Why::Draining("web".into())));
+    let last = |w: &mut World| {
+        w.records.insert("b".into(), record(true, intent(Phase::Rebooting, "x")));
+        w.draining_s = 600;
+    };
+    check("its peer is about to reboot", stuck, last, Step::Rest(Why::LastReplica("web".into())));
+    check("and the timeout is explicit", stuck, |w| (last(w), explicit(w)).1, commit());
 }

@@ -46,6 +46,12 @@ pub struct Intent {
     /// When it took the lock, in seconds since 1970.
     #[serde(default)]
     pub since_unix_s: u64,
+    /// Whether others may hold the lock beyond its maximum meanwhile; see [`super::concurrency`].
+    #[serde(default)]
+    pub is_shared: bool,
+    /// The size of the cluster when it decided to reboot; 0 if unknown.
+    #[serde(default)]
+    pub machines: u32,
 }
 
 /// A release that nobody reboots into until a person clears it.

@@ -9,6 +9,8 @@
 //! | `intents/<machine>`       | [`lease::Intent`]   | -     | the machine, reapers |
 //! | `suspects/<version>`      | [`lease::Suspect`]  | -     | reapers, the machine |
 //! | `turn`                    | the last machine    | -     | whoever reboots      |
+//! | `progress`                | see [`concurrency`] | -     | whoever has rebooted |
+//! | `fixed-max`               | empty               | -     | `locksmithctl`       |
 //!
 //! How they hold together: a machine first writes its holder key and its intent,
 //! then takes the lock. Whoever finds a holder of the lock with an intent and
@@ -18,9 +20,12 @@
 //! machine's own key and intent, so a fenced machine cannot reboot any more, and
 //! by `turn`, so two machines never decide from the same picture.
 
+pub mod concurrency;
+pub mod disruption;
 pub mod fleetlock;
 pub mod gate;
 pub mod lease;
+pub mod pacing;
 pub mod quorum;
 pub mod semaphore;
 pub mod window;

@@ -22,7 +22,7 @@ pub const MAX_HOLDER_BYTES: usize = 256;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Semaphore {
-    /// Free slots; below zero after `max` was lowered under the number of holders.
+    /// Free slots; below zero while there are more holders than `max`.
     #[serde(default)]
     pub semaphore: i64,
     /// All slots.
@@ -103,6 +103,15 @@ impl Semaphore {
         if self.semaphore <= 0 {
             return Err(Refused::Full(self.semaphore));
         }
+        self.join(holder)
+    }
+
+    /// Takes a slot even beyond the maximum; see [`super::concurrency`].
+    ///
+    /// # Errors
+    /// [`Refused::Exists`] or [`Refused::BadHolder`].
+    pub fn join(&self, holder: &str) -> Result<Self, Refused> {
+        check_holder(holder)?;
         if self.is_held_by(holder) {
             return Err(Refused::Exists);
         }

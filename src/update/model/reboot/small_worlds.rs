@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use super::concurrency::Concurrency;
+use super::disruption::Disruption;
 use super::gate::{Drain, Limits, Sight, Step, next};
 use super::lease::{Intent, Phase, Reap, Record, leaving_members};
 use super::quorum::Voter;
@@ -111,12 +113,14 @@ impl World {
             foreign_s: &BTreeMap::new(),
             is_cordoned_by_us: false,
             drain: Drain::Done,
+            concurrency: Concurrency::Fixed,
+            disruption: &Disruption::default(),
             draining_s: 0,
             voters: &[voter(0), voter(1), voter(2)],
             member: Ok((members == Members::Here).then_some(me as u64 + 1)),
             leader: None,
             now_unix_s: 0,
-            limits: Limits { drain_s: 0, held_s: 0, foreign_s: 0 },
+            limits: Limits { drain_s: 0, is_drain_explicit: false, held_s: 0, foreign_s: 0 },
         })
     }
 

@@ -55,7 +55,7 @@ pub fn find_group<'a>(groups: &'a BTreeMap<String, Group>, track: &str) -> Optio
 
 /// A group's policy.
 ///
-/// A new group is careful: one machine first, then ten at a time.
+/// A new group is careful: one machine first, then ten at a time, and more in a large cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Group {
@@ -69,6 +69,9 @@ pub struct Group {
     pub percentage: u32,
     /// How many machines may be updating at one time; 0 for no limit.
     pub max_concurrent: u32,
+    /// Whether that limit grows with the cluster. Older releases do not record whether an operator chose
+    /// theirs, so it is fixed.
+    pub auto_concurrency: bool,
     /// How many updates may begin in a time.
     pub rate: Option<Rate>,
     /// Whether one machine has to run a version before a second one gets it.
@@ -87,6 +90,7 @@ impl Default for Group {
             paused: false,
             percentage: 100,
             max_concurrent: 10,
+            auto_concurrency: false,
             rate: None,
             safe_mode: true,
             office_hours: None,
@@ -152,7 +156,7 @@ impl Group {
 
     /// A careful policy that follows `channel`.
     pub fn following(channel: &str) -> Self {
-        Self { channel: channel.to_owned(), ..Self::default() }
+        Self { channel: channel.to_owned(), auto_concurrency: true, ..Self::default() }
     }
 
     /// Changes one setting, given as text; an empty text takes a limit away.
@@ -178,10 +182,14 @@ impl Group {
                 let number = value.parse().ok().filter(|number| *number <= 100);
                 self.percentage = number.ok_or_else(|| bad("expected a whole number from 0 to 100"))?;
             }
+            "max-concurrent" if value == "auto" => {
+                (self.max_concurrent, self.auto_concurrency) = (Self::default().max_concurrent, true);
+            }
             "max-concurrent" => {
                 let number = if value.is_empty() { Some(0) } else { value.parse().ok() };
                 self.max_concurrent =
-                    number.ok_or_else(|| bad("expected a whole number, or 0 for no limit"))?;
+                    number.ok_or_else(|| bad("expected auto, a whole number, or 0 for no limit"))?;
+                self.auto_concurrency = false;
             }
             "rate" => self.rate = optional(value).map_err(|()| bad(RATE_RIGHT))?,
             "office-hours" => self.office_hours = optional(value).map_err(|()| bad(HOURS_RIGHT))?,

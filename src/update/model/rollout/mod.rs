@@ -21,6 +21,7 @@ mod offers_test;
 mod office_hours;
 mod record;
 mod refusal;
+mod scaling;
 #[cfg(test)]
 mod simulation_test;
 mod visit;
@@ -35,6 +36,7 @@ pub use record::{
     Failed, Grant, HISTORY_ENTRIES_MAX, Halt, Happening, Instance, Rollout, STRANGER_ENTRIES_MAX, Status,
 };
 pub use refusal::Refusal;
+pub use scaling::retry_after_s;
 pub use visit::{
     IN_PROGRESS_MAX, Outcome, Records, SETTLED_S, Target, Visit, choose_forgotten, machine_key,
     offer_to_outsider, percentile, visit,

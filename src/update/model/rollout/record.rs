@@ -26,6 +26,8 @@ pub struct Rollout {
     pub version: String,
     /// Whether a machine of the group runs that version well.
     pub proven: bool,
+    /// The number of machines that have completed the update to that version since it last failed.
+    pub completed: usize,
     /// The first machine that could not install it; one such machine proves nothing.
     pub doubted_by: String,
     /// The machines that were offered a version and have not said how it went.

@@ -45,6 +45,8 @@ pub struct Records {
     pub failed: BTreeMap<String, Failed>,
     /// All releases there are.
     pub releases: BTreeSet<String>,
+    /// The number of machines that the server knows, in all groups.
+    pub machines: usize,
 }
 
 /// The release that a machine may be offered.
@@ -264,6 +266,7 @@ impl Turn<'_> {
         let machine = &self.instance.machine;
         if self.rollout.in_progress.get(machine).is_some_and(|grant| is_same(&grant.version, running)) {
             self.rollout.in_progress.remove(machine);
+            self.rollout.completed += usize::from(is_same(&self.rollout.version, running));
         }
         if is_same(&self.rollout.version, running) {
             self.rollout.proven = true;
@@ -298,7 +301,7 @@ impl Turn<'_> {
             reason => reason.to_owned(),
         };
         if is_ours {
-            self.rollout.proven = false;
+            (self.rollout.proven, self.rollout.completed) = (false, 0);
             self.rollout.halt.get_or_insert_with(|| Halt {
                 reason: format!("version {version} failed: {reason}"),
                 version: version.clone(),
@@ -407,7 +410,7 @@ impl Turn<'_> {
         // What one machine asks for is not what its group gets.
         if self.rollout.version != target.version && !target.is_asked_for(prefix) {
             self.rollout.version = target.version.clone();
-            self.rollout.proven = false;
+            (self.rollout.proven, self.rollout.completed) = (false, 0);
             self.rollout.doubted_by.clear();
         }
         self.check_turn(target, &machine)?;
@@ -471,12 +474,8 @@ impl Turn<'_> {
         if let Some((first, _)) = first.filter(|_| group.safe_mode && !is_proven) {
             return Err(Refusal::FirstMachine(first.clone()));
         }
-        let limit = match group.max_concurrent as usize {
-            0 => IN_PROGRESS_MAX,
-            limit => limit.min(IN_PROGRESS_MAX),
-        };
         let busy = others.count();
-        if busy >= limit {
+        if busy >= super::scaling::concurrency_limit(self.records, &self.rollout) {
             return Err(Refusal::Concurrent(busy));
         }
         if let Some(rate) = group.rate {
