@@ -153,6 +153,8 @@ enable_units() {
     # udev starts on demand; see proa-udev-generator.
     rm "$system"/{sockets,sysinit}.target.wants/systemd-udev*
     ln -s ../systemd-udevd-control.socket "$system/sockets.target.wants"
+    # Every start of a service would check and log their conditions again if sysinit.target wanted them.
+    mv "$system"/sysinit.target.wants/systemd-{modules-load,sysctl}.service "$system/multi-user.target.wants"
     ln -sf ../remote-fs.target "$system/multi-user.target.wants"
     ln -sf multi-user.target "$system/default.target"
 }

@@ -72,6 +72,8 @@ if [ "${1:-}" = tests ]; then
         cgpt curl docker-registry etcd-client etcd-server file gdisk
         # an ACME server, and the load generator for HTTPS
         pebble wrk
+        # the other ends of SSH and NFS
+        openssh-client nfs-ganesha nfs-ganesha-vfs rpcbind
         # a browser for the dashboard
         chromium chromium-driver fonts-inter
         # what checks the package
@@ -117,7 +119,7 @@ if [ ${#missing[@]} -gt 0 ]; then
         install || { tail -n 15 "$log" >&2; echo "setup: apt-get could not install ${missing[*]}" >&2; exit 1; }
     fi
     # These packages start servers of their own on this host, which nobody asked for.
-    for pair in etcd-server:etcd docker-registry:docker-registry; do
+    for pair in etcd-server:etcd docker-registry:docker-registry nfs-ganesha:nfs-ganesha rpcbind:rpcbind; do
         if [[ " ${missing[*]} " == *" ${pair%:*} "* ]] && [ -d /run/systemd/system ]; then
             "${as_root[@]}" systemctl --quiet disable --now "${pair#*:}.service" || true
         fi

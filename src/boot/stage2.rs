@@ -3,7 +3,7 @@
 use crate::{
     boot_partition, cluster_key,
     command_line::{command_line, hide_key},
-    config_trial, console,
+    config_trial, console, directories,
     disks::{SYS_BLOCK, device},
     error::{StartError, cannot},
     growth,
@@ -12,7 +12,7 @@ use crate::{
     logs, memory,
     mounts::{self, MountError, SYSROOT, in_new_root},
     network::{self, Network},
-    provisioning, settings, stage1, sys, time, units,
+    provisioning, repair, settings, stage1, sys, sysctl, time, udev, units,
     watchdog::{self, Armed},
     wipe,
 };
@@ -98,6 +98,9 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     } else if let Err(error) = mounts::open_top() {
         console::say(format_args!("only /var is writable: {}", console::chain(&error)));
     }
+    directories::bind();
+    tell(sysctl::apply_defaults());
+    tell(udev::mark_boot_disk(slots.disk().path()));
     check_config_trial();
     tell(network.start(Path::new(SYSROOT)));
     let argument = provisioning::systemd_argument();
@@ -175,7 +178,7 @@ fn mount_state(slots: &mut Slots, words: &[Word]) -> Result<(), StartError> {
     let state = slots.state().ok_or_else(|| StartError::NoState { disk: slots.disk().path().to_owned() })?;
     let state = growth::partition(slots, state);
     let device = device(slots.disk(), state.number, state.first_lba)?;
-    mounts::state(&device, layout::STATE_FILE_SYSTEM).map_err(StartError::State)?;
+    repair::mount_state(&device, words).map_err(StartError::State)?;
     growth::file_system(&device, words).map_err(StartError::State)
 }
 

@@ -1,4 +1,4 @@
-//! Blocking netlink requests. The image has no `wg`, `bridge` or `conntrack`, and BusyBox's `ip` lacks VXLAN.
+//! Blocking netlink requests. The image has no `wg`, `bridge` or `conntrack`.
 //!
 //! Source: netlink(7). Constants have the names of the kernel's `include/uapi/linux` headers.
 
