@@ -156,7 +156,17 @@ fn override_file(model: &Value) -> Value {
         }
         (name, keys)
     });
-    json!({"services": services.collect::<Value>()})
+    let local = json!({"driver_opts": {"type": "none", "o": "bind", "device": NFS_STAND_IN}});
+    let volumes = model["volumes"].as_object().into_iter().flatten().filter(|(_, volume)| is_nfs(volume));
+    let volumes: Value = volumes.map(|(key, _)| (key.clone(), local.clone())).collect();
+    json!({"services": services.collect::<Value>(), "volumes": volumes})
+}
+
+/// The directory that replaces the exports of the authors' NFS servers.
+const NFS_STAND_IN: &str = "/srv/nfs";
+
+fn is_nfs(volume: &Value) -> bool {
+    text(&volume["driver_opts"]["type"]).starts_with("nfs")
 }
 
 /// Creates the files, external secrets and external volumes that the project expects to exist.
@@ -194,13 +204,14 @@ fn create_prerequisites(machine: &Machine, model: &Value) {
 
 /// Creates the local volumes that the warnings ask for, and the subpaths that services mount.
 fn prepare_volumes(machine: &Machine, model: &Value, warnings: &str) {
-    let mut script = Vec::new();
+    let mut script = vec![format!("mkdir -p {NFS_STAND_IN}")];
     for name in warnings.split("create the local volume ").skip(1).filter_map(|it| it.split(' ').next()) {
         println!("{name}: a local volume stands in for a remote one");
         script.push(format!("docker volume create {name}"));
     }
     for mount in values(&model["services"]).flat_map(|it| values(&it["volumes"])) {
         if let Some(subpath) = mount["volume"]["subpath"].as_str() {
+            script.push(format!("mkdir -p {NFS_STAND_IN}/{}", quote(subpath)));
             let volume = quote(text(&model["volumes"][text(&mount["source"])]["name"]));
             let inspect = "docker volume inspect -f '{{.Mountpoint}}'";
             script.push(format!("root=$({inspect} {volume}) && mkdir -p $root/{}", quote(subpath)));

@@ -72,6 +72,26 @@ fn a_writable_volume_limits_a_service_to_one_replica() {
 }
 
 #[test]
+fn an_nfs_volume_pins_nothing_and_is_named_after_its_export() {
+    let project = |keys: &str, export: &str| {
+        service(&format!(
+            "{keys}volumes: ['db:/db']\n\nvolumes: {{db: {{driver_opts: {{type: nfs, {export}}}}}}}"
+        ))
+    };
+    let (shared, warnings) = project("scale: 3\n", "device: ':/a', o: addr=nas").translate().unwrap();
+    let (single, _) = project("", "device: 'nas:/b'").translate().unwrap();
+    let (shared, single) = (&shared["shop-web"], &single["shop-web"]);
+    assert_eq!(
+        (&shared["replicas"], &shared["spec"]["volumes"], warnings.as_str()),
+        (&json!(3), &json!([]), "")
+    );
+    assert_eq!([shared, single].map(|it| it["spec"]["update"]["stopFirst"] == true), [false, true]);
+    let [first, second] = [shared, single].map(|it| &it.pointer(SOURCE).unwrap()["volume"]);
+    assert_ne!(first["name"], second["name"]);
+    project("", "device: ':/a'").assert_refused("volume db: expected the NFS export");
+}
+
+#[test]
 fn a_remote_volume_is_never_created_empty() {
     for volume in ["driver: glusterfs", "driver_opts: {type: cifs, o: password=$SECRET}"] {
         let keys = format!("volumes: ['db:/db']\n\nvolumes: {{db: {{{volume}}}}}");

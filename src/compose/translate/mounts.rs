@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use proa_fleet_model::runtime::volume::{fingerprint, is_nfs};
 use proa_fleet_model::service::container::{Mount, MountSource, STACKS_DIRECTORY};
 use proa_fleet_model::service::name::Name;
 use proa_fleet_model::service::spec::Volume;
@@ -224,14 +225,23 @@ fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSou
     let (path, name) = (format!("volumes.{key}"), volume_name(service, item, volume));
     let file_system = volume.text("driver_opts.type");
     let is_plugin = !matches!(volume.text("driver"), "" | "local");
+    let options =
+        [(volume, "driver_opts", "opt"), (volume, "labels", "label"), (item.node, "volume.labels", "label")];
+    let create: Vec<String> =
+        options.into_iter().flat_map(|(node, key, option)| create_options(node, key, option)).collect();
+    name.parse::<Name>().map_err(|error| format!("volume {key}: {error}"))?;
+    if !is_plugin && !volume.is_set("external") && is_nfs(&create) {
+        let name =
+            nfs_volume(service, item, volume, &name).map_err(|error| format!("volume {key}: {error}"))?;
+        return Ok(MountSource::Volume { name, create: Some(create) });
+    }
     // The data of such a volume is elsewhere, so it must never be created empty.
-    let is_remote =
-        is_plugin || matches!(file_system, "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs");
+    let is_remote = is_plugin || matches!(file_system, "cifs" | "smb3" | "ceph" | "glusterfs");
     let owned = !volume.is_set("external") && !is_remote;
     if is_remote {
         let reason = format!(
-            "volume plugins and network file systems are not supported; before deploying, create the local \
-             volume {name} on the service's machine and copy the data into it"
+            "volume plugins and network file systems other than NFS are not supported; before deploying, \
+             create the local volume {name} on the service's machine and copy the data into it"
         );
         service.findings.ignore(volume, &path, if is_plugin { "driver" } else { "driver_opts" }, &reason);
     }
@@ -243,14 +253,33 @@ fn named_volume(service: &mut Service, item: Item, key: &str) -> Result<MountSou
             "expected an absolute path on the machines; use a bind mount for a path in the project",
         );
     }
-    name.parse::<Name>().map_err(|error| format!("volume {key}: {error}"))?;
     if file_system != "tmpfs" {
         service.spec.volumes.insert(Volume { source: name.clone(), read_only: item.read_only, owned });
     }
-    let options =
-        [(volume, "driver_opts", "opt"), (volume, "labels", "label"), (item.node, "volume.labels", "label")];
-    let create = options.into_iter().flat_map(|(node, key, option)| create_options(node, key, option));
-    Ok(MountSource::Volume { name, create: owned.then(|| create.collect()) })
+    Ok(MountSource::Volume { name, create: owned.then_some(create) })
+}
+
+/// podman's name for an NFS volume. Every machine can mount it, so it pins nothing.
+fn nfs_volume(service: &mut Service, item: Item, volume: &Node, name: &str) -> Result<String, &'static str> {
+    let (device, options) = (volume.text("driver_opts.device"), volume.text("driver_opts.o"));
+    let has_address =
+        options.split(',').any(|it| it.strip_prefix("addr=").is_some_and(|host| !host.is_empty()));
+    if !device.split_once(':').is_some_and(|(server, _)| has_address || !server.is_empty()) {
+        return Err(
+            "expected the NFS export in driver_opts, as device: HOST:/PATH, or as device: :/PATH with o: addr=HOST",
+        );
+    }
+    // A single replica may assume that it is the only writer.
+    let is_sole_writer = !item.read_only && service.replicas <= Some(1);
+    if is_sole_writer && service.node.text("deploy.update_config.order") != "start-first" {
+        service.spec.update.stop_first = true;
+        if let Some(rollback) = &mut service.spec.rollback {
+            rollback.stop_first = true;
+        }
+    }
+    // podman cannot change a volume. Under the same name, some machines would keep the previous export.
+    let export = [volume.text("driver_opts.type"), device, options].join("\n");
+    Ok(format!("{name}_nfs-{:.8}", fingerprint(export.as_bytes())))
 }
 
 fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Result<MountSource, String> {

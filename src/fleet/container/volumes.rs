@@ -93,6 +93,8 @@ fn prepare_volume(name: &str, options: Option<&[String]>) -> Result<(), Error> {
     let _lock = replica::lock(LOCK)?;
     let is_marked = read_marker(&marker_path(name))?.is_some();
     let exists = volume_path(name).join("_data").is_dir();
+    // Pruning an NFS volume loses nothing, so it is simply created again.
+    let is_marked = is_marked && (exists || !options.is_some_and(volume::is_nfs));
     match (is_marked, exists, options) {
         (true, true, _) => return Ok(()),
         (true, false, _) => {

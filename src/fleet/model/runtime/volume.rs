@@ -27,6 +27,11 @@ pub fn fingerprint(bytes: &[u8]) -> String {
     format!("{:x}", Sha1::digest(bytes))
 }
 
+/// Whether these options of `podman volume create` describe an NFS mount, which has no data on the machine.
+pub fn is_nfs(create_options: &[String]) -> bool {
+    create_options.iter().any(|option| matches!(option.as_str(), "--opt=type=nfs" | "--opt=type=nfs4"))
+}
+
 /// Whether Compose files commonly mount this part of a general-purpose distribution. An empty directory
 /// cannot stand in for it, and containers work without it.
 pub fn is_optional(path: &str) -> bool {
