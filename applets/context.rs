@@ -32,8 +32,8 @@ const CLIENTS: [Client; 5] = [
     },
     Client {
         name: "fleetctl",
-        flags: &["endpoint"],
-        variables: &["FLEETCTL_ENDPOINT"],
+        flags: &["endpoint", "tunnel"],
+        variables: &["FLEETCTL_ENDPOINT", "FLEETCTL_TUNNEL"],
         offline: &["config", "verify", "version", "fd-forward"],
         endpoints: Context::fleet_urls,
     },

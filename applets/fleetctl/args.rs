@@ -7,6 +7,7 @@ use argh::{ArgsInfo, EarlyExit, FromArgs};
 use proa_base::flags;
 
 use super::compose::{Config, Verify};
+use super::globals::{self, command_word, with_globals_first};
 use super::old_flags;
 use super::services::args::{
     Down, History, ListRoutes, ListServices, ListVolumes, Rollback, Scale, Unpin, Up,
@@ -35,6 +36,24 @@ pub struct Fleetctl {
     /// timeout for each request to fleetd, in seconds (default 10)
     #[argh(option)]
     pub request_timeout: Option<f64>,
+    /// reach fleetd and the machines through SSH to this HOST or HOST:PORT
+    #[argh(option)]
+    pub tunnel: Option<String>,
+    /// user for SSH (default core)
+    #[argh(option)]
+    pub ssh_username: Option<String>,
+    /// port of the machine for fleetctl ssh (default 22)
+    #[argh(option)]
+    pub ssh_port: Option<u16>,
+    /// timeout for an SSH connection attempt, in seconds (default 10)
+    #[argh(option)]
+    pub ssh_timeout: Option<f64>,
+    /// file of known SSH host keys (default: ~/.ssh/known_hosts and ~/.fleetctl/known_hosts)
+    #[argh(option)]
+    pub known_hosts_file: Option<String>,
+    /// verify SSH host keys (the default); append =false to accept any key
+    #[argh(switch)]
+    pub strict_host_key_checking: bool,
     /// print the version
     #[argh(switch)]
     pub version: bool,
@@ -92,6 +111,8 @@ pub enum Command {
     Scale(Scale),
     /// See [`Secret`].
     Secret(Secret),
+    /// See [`super::ssh::Ssh`].
+    Ssh(super::ssh::Ssh),
     /// See [`Start`].
     Start(Start),
     /// See [`Status`].
@@ -366,7 +387,7 @@ pub struct Unload {
 pub struct Version {}
 
 /// Flags without a value, of all commands.
-const SWITCHES: [&str; 20] = [
+const SWITCHES: [&str; 21] = [
     "dry-run",
     "pull",
     "force-recreate",
@@ -386,17 +407,17 @@ const SWITCHES: [&str; 20] = [
     "debug",
     "sudo",
     "experimental-api",
-    "strict-host-key-checking",
+    "forward-agent",
+    "A",
 ];
-/// Global flags with a value, and whether the command line is the only place for them.
-pub const GLOBAL: [&str; 6] = ["endpoint", "identity", "ca-file", "cert-file", "key-file", "request-timeout"];
 
 /// Reads a command line.
 ///
 /// # Errors
 /// What to print in place of doing anything, and whether that is a failure.
 pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fleetctl, EarlyExit> {
-    let words = old_flags::take_out(flags::normalise(args, &SWITCHES))?;
+    let (args, host_key_checking) = globals::take_host_key_checking(args);
+    let words = old_flags::take_out(flags::normalise(&args, &SWITCHES))?;
     let words = with_globals_first(&words);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let words = match words.as_slice() {
@@ -408,75 +429,14 @@ pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fl
             own.chain(rest.iter().copied()).collect()
         }
     };
-    if command_word(&words) == Some("ssh") {
-        return Err(old_flags::no_ssh("ssh"));
-    }
     let words = super::compose::with_stdin_path(command_word(&words), words);
     let mut parsed = Fleetctl::from_args(&["fleetctl"], &words)?;
-    let from_env = |name: &str| env(name).filter(|value| !value.is_empty());
-    if parsed.endpoint.is_none() && from_env("FLEETCTL_TUNNEL").is_some() {
-        return Err(old_flags::no_ssh("FLEETCTL_TUNNEL"));
-    }
-    if parsed.endpoint.is_none() {
-        parsed.endpoint = from_env("FLEETCTL_ENDPOINT");
-    }
-    parsed.ca_file = parsed.ca_file.or_else(|| from_env("FLEETCTL_CA_FILE"));
-    parsed.cert_file = parsed.cert_file.or_else(|| from_env("FLEETCTL_CERT_FILE"));
-    parsed.key_file = parsed.key_file.or_else(|| from_env("FLEETCTL_KEY_FILE"));
-    if parsed.request_timeout.is_none()
-        && let Some(text) = from_env("FLEETCTL_REQUEST_TIMEOUT")
-    {
-        let seconds = text.parse().map_err(|_| refuse("FLEETCTL_REQUEST_TIMEOUT", &text))?;
-        parsed.request_timeout = Some(seconds);
-    }
-    match parsed.request_timeout {
-        Some(seconds) if !(0.1..=3600.0).contains(&seconds) => {
-            Err(refuse("--request-timeout", &seconds.to_string()))
-        }
-        Some(_) | None => Ok(parsed),
-    }
-}
-
-/// The first argument that is neither a flag nor the value of a global flag.
-fn command_word<'a>(words: &[&'a str]) -> Option<&'a str> {
-    match words {
-        [flag, _, rest @ ..] if flag.strip_prefix("--").is_some_and(|name| GLOBAL.contains(&name)) => {
-            command_word(rest)
-        }
-        [flag, rest @ ..] if flag.starts_with('-') => command_word(rest),
-        words => words.first().copied(),
-    }
-}
-
-fn refuse(spelling: &str, value: &str) -> EarlyExit {
-    stop(format!("{spelling}: bad value {value:?}: expected a number of seconds from 0.1 to 3600"))
+    globals::complete(&mut parsed, host_key_checking, env)?;
+    Ok(parsed)
 }
 
 pub fn stop(output: String) -> EarlyExit {
     EarlyExit { output, status: Err(()) }
-}
-
-/// The original takes global flags on either side of the command; argh wants them before it.
-fn with_globals_first(words: &[String]) -> Vec<String> {
-    let mut first = Vec::new();
-    let mut rest = Vec::new();
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        match word.strip_prefix("--") {
-            Some("") => {
-                rest.push(word.clone());
-                rest.extend(words.by_ref().cloned());
-            }
-            Some(name) if GLOBAL.contains(&name) => {
-                first.push(word.clone());
-                first.extend(words.next().cloned());
-            }
-            Some("version") => first.push(word.clone()),
-            Some(_) | None => rest.push(word.clone()),
-        }
-    }
-    first.extend(rest);
-    first
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
-use super::{Error, args::GLOBAL, old_flags, remote::Remote};
+use super::{Error, globals::GLOBAL, old_flags, remote::Remote};
 
 /// Frames of input that may wait for the connection.
 const QUEUE_FRAMES: usize = 4;
@@ -48,7 +48,7 @@ pub struct Exec {
     arguments: Vec<String>,
 }
 
-/// Inserts `--` before the program of an `exec` command line, so that its flags are not read as
+/// Inserts `--` before the program of an `exec` or `ssh` command line, so that its flags are not read as
 /// fleetctl's, and splits `-it`. Other command lines stay unchanged.
 pub fn separate_program(words: Vec<String>) -> Vec<String> {
     let (mut separated, mut positionals) = (Vec::new(), 0);
@@ -57,7 +57,7 @@ pub fn separate_program(words: Vec<String>) -> Vec<String> {
         let flag = word.trim_start_matches('-');
         if flag == word {
             positionals += 1;
-            let is_last = positionals == 3 || (positionals == 1 && word != "exec");
+            let is_last = positionals == 3 || (positionals == 1 && word != "exec" && word != "ssh");
             separated.extend((positionals == 3).then(|| "--".to_owned()).into_iter().chain([word]));
             if is_last {
                 break;
@@ -65,8 +65,13 @@ pub fn separate_program(words: Vec<String>) -> Vec<String> {
         } else if positionals > 0 && !flag.is_empty() && flag.chars().all(|letter| "itT".contains(letter)) {
             separated.extend(flag.chars().map(|letter| format!("-{letter}")));
         } else {
-            let has_value =
-                matches!(flag, "u" | "user") || GLOBAL.contains(&flag) || old_flags::takes_value(flag);
+            // These flags of `ssh` replace its first argument.
+            if positionals == 1 && matches!(flag.split('=').next(), Some("machine" | "unit")) {
+                positionals += 1;
+            }
+            let has_value = matches!(flag, "u" | "user" | "machine" | "unit")
+                || GLOBAL.contains(&flag)
+                || old_flags::takes_value(flag);
             separated.push(word);
             separated.extend(words.next_if(|_| has_value));
         }
@@ -175,6 +180,8 @@ mod tests {
             ("exec -it db psql -h x -it", "exec -i -t db -- psql -h x -it"),
             ("--endpoint exec exec -u me db ls -- a", "--endpoint exec exec -u me db -- ls -- a"),
             ("exec db -T -- ls -l", "exec db -T -- ls -l"),
+            ("--tunnel ssh ssh -A web ls -l", "--tunnel ssh ssh -A web -- ls -l"),
+            ("ssh -unit web ls -h", "ssh -unit web -- ls -h"),
             ("start exec a b -it", "start exec a b -it"),
         ] {
             assert_eq!(separate_program(line.split(' ').map(str::to_owned).collect()).join(" "), want);

@@ -6,12 +6,14 @@ mod compose;
 mod endpoint;
 pub(crate) mod exec;
 mod forward;
+mod globals;
 mod machines;
 mod names;
 mod old_flags;
 mod remote;
 mod services;
 mod show;
+mod ssh;
 mod units;
 
 use std::{process::ExitCode, time::Duration};
@@ -53,6 +55,9 @@ pub enum Error {
     /// A request about services or secrets that cannot be carried out.
     #[error("{0}")]
     Service(String),
+    /// An SSH connection that cannot be made.
+    #[error("{0}")]
+    Ssh(String),
     /// A unit that nobody has.
     #[error("Unit {unit} is not in the cluster{hint}")]
     Unknown {
@@ -160,7 +165,8 @@ const STATUSES: &[(u8, &str)] = &[
 fn usage() -> Usage {
     let notes = vec![
         "Environment variables: FLEETCTL_ENDPOINT, FLEETCTL_CA_FILE, FLEETCTL_CERT_FILE, \
-         FLEETCTL_KEY_FILE and FLEETCTL_REQUEST_TIMEOUT."
+         FLEETCTL_KEY_FILE, FLEETCTL_REQUEST_TIMEOUT, FLEETCTL_TUNNEL, FLEETCTL_SSH_USERNAME, \
+         FLEETCTL_SSH_TIMEOUT, FLEETCTL_KNOWN_HOSTS_FILE and FLEETCTL_STRICT_HOST_KEY_CHECKING."
             .to_owned(),
         old_flags::note(),
     ];
@@ -184,6 +190,7 @@ fn usage() -> Usage {
         "fleetctl list-units --fields unit,machine",
         "fleetctl load web.service",
         "fleetctl restart web.service",
+        "fleetctl ssh web.service uptime",
         "fleetctl start --replace web.service",
         "fleetctl status web.service",
         "fleetctl stop web.service",
@@ -225,19 +232,25 @@ fn main(args: Vec<String>) -> ExitCode {
         }
         return ExitCode::SUCCESS;
     };
-    let (endpoint, warning) = match endpoint::choose(&parsed) {
+    let (mut endpoint, warning) = match endpoint::choose(&parsed) {
         Ok(chosen) => chosen,
         Err(error) => return proa_base::cli::fail("fleetctl", &*error),
     };
     if let Some(warning) = warning {
         eprintln!("WARNING: {warning}");
     }
+    let is_offline = matches!(command, Command::Config(_) | Command::Verify(_) | Command::FdForward(_));
+    let tunnel = if is_offline { Ok(None) } else { ssh::Tunnel::open(&parsed, &mut endpoint) };
+    let _tunnel = match tunnel {
+        Ok(tunnel) => tunnel,
+        Err(error) => return proa_base::cli::fail("fleetctl", &Error::Ssh(error)),
+    };
     let remote = Remote::new(endpoint, parsed.request_timeout.map(Duration::from_secs_f64));
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return proa_base::cli::fail("fleetctl", &error),
     };
-    match runtime.block_on(run(&remote, command)) {
+    match runtime.block_on(run(&remote, &parsed, command)) {
         Ok(code) => ExitCode::from(code),
         Err(errors) => {
             for error in errors {
@@ -249,7 +262,7 @@ fn main(args: Vec<String>) -> ExitCode {
 }
 
 /// Does one command; the exit status, or everything that went wrong.
-async fn run(remote: &Remote, command: &Command) -> Result<u8, Vec<Error>> {
+async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Result<u8, Vec<Error>> {
     let done = |()| 0;
     let alone = |error| vec![error];
     let waiting = |no_block: bool, attempts| Waiting { blocks: !no_block, attempts };
@@ -283,6 +296,7 @@ async fn run(remote: &Remote, command: &Command) -> Result<u8, Vec<Error>> {
         Command::Journal(args) => show::journal(remote, args).await.map(done).map_err(alone),
         Command::Status(args) => show::status(remote, args).await.map_err(alone),
         Command::Exec(args) => exec::run(remote, args).await.map_err(alone),
+        Command::Ssh(args) => ssh::run(remote, globals, args).await.map_err(alone),
         Command::FdForward(args) => forward::forward(&args.socket).map(done).map_err(alone),
         Command::Verify(args) => compose::verify(args).map(done),
         Command::Config(args) => compose::config(args).map(done).map_err(alone),

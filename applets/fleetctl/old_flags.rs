@@ -4,11 +4,10 @@ use argh::EarlyExit;
 
 use super::args::stop;
 
-/// Flags of the original that mean nothing here, for there is no way by SSH and one API; scripts have them.
-const PASSED_OVER: [&str; 4] = ["debug", "sudo", "experimental-api", "strict-host-key-checking"];
+/// Flags of the original that mean nothing here; scripts have them.
+const PASSED_OVER: [&str; 3] = ["debug", "sudo", "experimental-api"];
 /// The same, with a value.
-const PASSED_OVER_WITH_VALUE: [&str; 5] =
-    ["etcd-key-prefix", "known-hosts-file", "ssh-port", "ssh-timeout", "ssh-username"];
+const PASSED_OVER_WITH_VALUE: [&str; 1] = ["etcd-key-prefix"];
 /// What the manual says of them.
 pub fn note() -> String {
     let names = PASSED_OVER.iter().chain(&PASSED_OVER_WITH_VALUE).map(|name| format!("--{name}"));
@@ -21,14 +20,6 @@ pub fn note() -> String {
 /// Whether `name` is one of these flags and is followed by a value.
 pub fn takes_value(name: &str) -> bool {
     name == "driver" || PASSED_OVER_WITH_VALUE.contains(&name)
-}
-
-/// What to do where the original goes by SSH.
-const NO_SSH: &str = "Proa machines have no SSH server; boot them with fleet.listen=0.0.0.0:49153 and use \
-     --endpoint=http://HOST:49153";
-/// What stands in place of something that goes by SSH.
-pub fn no_ssh(word: &str) -> EarlyExit {
-    stop(format!("{word}: {NO_SSH}; fleetctl status and fleetctl journal work remotely without SSH"))
 }
 
 /// The words without those flags of the original that change nothing here.
@@ -46,7 +37,6 @@ pub fn take_out(words: Vec<String>) -> Result<Vec<String>, EarlyExit> {
             }
             Some(name) if PASSED_OVER.contains(&name) => {}
             Some(name) if PASSED_OVER_WITH_VALUE.contains(&name) => drop(words.next()),
-            Some("tunnel") => return Err(no_ssh("--tunnel")),
             Some("driver") => {
                 let driver = words.next().unwrap_or_default();
                 if !driver.eq_ignore_ascii_case("api") {
@@ -67,9 +57,9 @@ mod tests {
 
     #[test]
     fn old_flags_pass_or_say_what_to_do() {
-        let read = |line: &str, tunnel: &str| {
+        let read = |line: &str| {
             let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            parse(&args, &|name| (name == "FLEETCTL_TUNNEL").then(|| tunnel.to_owned()))
+            parse(&args, &|_| None)
         };
         let pass = [
             "--debug --driver=API --strict-host-key-checking=false --ssh-username core list-units",
@@ -77,19 +67,8 @@ mod tests {
             "--known-hosts-file=/x --ssh-timeout=5 list-units --endpoint=http://a:1",
         ];
         for line in pass {
-            assert!(matches!(read(line, "").unwrap().command, Some(Command::ListUnits(_))), "{line}");
+            assert!(matches!(read(line).unwrap().command, Some(Command::ListUnits(_))), "{line}");
         }
-        for (line, want) in [
-            ("--tunnel=a list-units", "--tunnel: "),
-            ("ssh 0123 ls", "ssh: Proa"),
-            ("--endpoint=http://a:1 ssh x", "ssh: Proa"),
-            ("-identity ssh --request-timeout 3 --ca-file=c ssh x --endpoint http://a:1", "ssh: Proa"),
-            ("--driver=etcd list-units", "omit the flag"),
-        ] {
-            assert!(read(line, "").unwrap_err().output.contains(want), "{line}");
-        }
-        let refusal = read("list-units", "host").unwrap_err().output;
-        assert!(refusal.starts_with("FLEETCTL_TUNNEL: ") && refusal.contains("--endpoint"), "{refusal}");
-        assert!(read("--endpoint=http://a:1 list-units", "host").is_ok());
+        assert!(read("--driver=etcd list-units").unwrap_err().output.contains("omit the flag"));
     }
 }

@@ -23,19 +23,32 @@ pub struct Endpoint {
     is_near: bool,
     /// What it is reached with by TLS; else whom the system trusts.
     tls: Option<Arc<TlsFiles>>,
+    /// The local socket of a tunnel that leads to it.
+    tunnel: Option<Arc<PathBuf>>,
 }
 
 impl Endpoint {
     /// The socket at `path`.
     pub fn socket(path: impl Into<PathBuf>) -> Self {
         let url = Url { encrypted: false, address: Address::Unix(path.into()) };
-        Self { url, is_near: true, tls: None }
+        Self { url, is_near: true, tls: None, tunnel: None }
     }
 
     /// The same, reached with these files if it asks for TLS.
     #[must_use]
     pub fn opened_by(self, tls: Option<TlsFiles>) -> Self {
         Self { tls: tls.map(Arc::new), ..self }
+    }
+
+    /// The same endpoint, reached through the local socket of a tunnel to [`Self::address`].
+    #[must_use]
+    pub fn through(self, socket: PathBuf) -> Self {
+        Self { tunnel: Some(Arc::new(socket)), is_near: true, ..self }
+    }
+
+    /// Its host and port, or its socket.
+    pub fn address(&self) -> &Address {
+        &self.url.address
     }
 
     /// Another machine of the cluster, which tells its API as `HOST:PORT`. A proxy that leads
@@ -72,7 +85,11 @@ impl FromStr for Endpoint {
         // Source: the original's clients take port 80 when none is given.
         let target = Target::parse(text).map_err(|_| bad())?;
         let is_good = target.is_bare() && target.url.address.tcp().is_some();
-        if is_good { Ok(Self { url: target.url, is_near: false, tls: None }) } else { Err(bad()) }
+        if is_good {
+            Ok(Self { url: target.url, is_near: false, tls: None, tunnel: None })
+        } else {
+            Err(bad())
+        }
     }
 }
 
@@ -182,10 +199,14 @@ async fn exchange(
     let proxies = if endpoint.is_near { Proxies::default() } else { Proxies::of_environment() };
     let is_wanted =
         endpoint.url.address.tcp().is_some() && (endpoint.url.encrypted || endpoint.tls.is_some());
-    let tls =
-        is_wanted.then(|| ClientTls::new(endpoint.tls.as_deref().cloned().unwrap_or_default())).transpose();
+    let (mut url, mut files) = (endpoint.url.clone(), endpoint.tls.as_deref().cloned().unwrap_or_default());
+    if let Some(socket) = &endpoint.tunnel {
+        files.server_name = url.address.tcp().map(|there| there.host.clone());
+        url.address = Address::Unix(socket.to_path_buf());
+    }
+    let tls = is_wanted.then(|| ClientTls::new(files)).transpose();
     let tls = tls.map_err(|error| failed(io::Error::other(proa_base::cli::chain(&error))))?;
-    let reached = Line::open(&endpoint.url, tls.as_ref(), &proxies).await;
+    let reached = Line::open(&url, tls.as_ref(), &proxies).await;
     let line = reached.map_err(|error| failed(error.into()))?;
     let lost = |error: hyper::Error| Error::Lost { endpoint: endpoint.clone(), source: Box::new(error) };
     line.talk(&http1::Builder::new()).await.map_err(lost)?.ask(request).await.map_err(lost)
