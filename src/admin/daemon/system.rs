@@ -52,7 +52,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub fn command(words: &[impl AsRef<OsStr>]) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env_clear().envs([
-        ("PATH", "/usr/sbin:/usr/bin:/opt/bin"),
+        ("PATH", "/usr/sbin:/usr/bin:/opt/bin:/usr/local/sbin:/usr/local/bin"),
         ("HOME", "/root"),
         ("USER", "root"),
     ]);
