@@ -110,7 +110,7 @@ const STEPS: &[Step] = &[
     Given("systemctl stop locksmithd fleetd etcd; rm -r /var/lib/etcd"),
     Typed("docs/console.md",  "--name m1", &[]),
     // Ctrl-C.
-    Typed("docs/console.md",  "--force-new-cluster", &[("etcd --force-new-cluster", "timeout -s INT 15 etcd --force-new-cluster || true")]),
+    Typed("docs/console.md",  "--force-new-cluster", &[("etcd --force-new-cluster", "timeout --foreground -s INT 15 etcd --force-new-cluster || true")]),
     Given("until etcdctl get greeting | grep hello; do sleep 1; done"),
     Typed("docs/console.md",  "stop etcd\nmv", &[]),
     Given(READY),
