@@ -72,6 +72,13 @@ impl Interest {
         })
     }
 
+    /// Whether it covers exactly the keys that start with its first one.
+    fn is_prefix(&self) -> bool {
+        let End::Before(end) = &self.end else { return false };
+        let parts = self.key.split_last().zip(end.split_last());
+        parts.is_some_and(|((last, stem), (next, other))| stem == other && last.checked_add(1) == Some(*next))
+    }
+
     /// Whether events of this type pass the filters.
     pub fn passes(&self, kind: EventType) -> bool {
         match kind {
@@ -101,18 +108,22 @@ impl Wants for Interest {
     }
 }
 
+type ByKey<W> = HashMap<Bytes, BTreeMap<Interest, BTreeSet<W>>>;
+
 /// Watchers by what they want. `W` is a watcher's number.
 #[derive(Debug)]
 pub struct Groups<W> {
     /// Interests in a single key, by that key.
-    single: HashMap<Bytes, BTreeMap<Interest, BTreeSet<W>>>,
+    single: ByKey<W>,
+    /// Interests in a prefix, by its length and then by the prefix. Each machine of a cluster has its own.
+    prefixes: BTreeMap<usize, ByKey<W>>,
     /// All others. They are few kinds in practice, and are tried one by one.
     ranges: BTreeMap<Interest, BTreeSet<W>>,
 }
 
 impl<W> Default for Groups<W> {
     fn default() -> Self {
-        Self { single: HashMap::new(), ranges: BTreeMap::new() }
+        Self { single: HashMap::new(), prefixes: BTreeMap::new(), ranges: BTreeMap::new() }
     }
 }
 
@@ -121,6 +132,9 @@ impl<W: Copy + Ord> Groups<W> {
     pub fn insert(&mut self, interest: &Interest, watcher: W) {
         let groups = match interest.end {
             End::Single => self.single.entry(interest.key.clone()).or_default(),
+            End::Before(_) if interest.is_prefix() => {
+                self.prefixes.entry(interest.key.len()).or_default().entry(interest.key.clone()).or_default()
+            }
             End::Before(_) | End::Open => &mut self.ranges,
         };
         groups.entry(interest.clone()).or_default().insert(watcher);
@@ -128,29 +142,42 @@ impl<W: Copy + Ord> Groups<W> {
 
     /// Takes a watcher out; one that is not there is no mistake.
     pub fn remove(&mut self, interest: &Interest, watcher: W) {
-        let groups = match interest.end {
-            End::Single => match self.single.get_mut(&interest.key) {
-                Some(groups) => groups,
-                None => return,
-            },
-            End::Before(_) | End::Open => &mut self.ranges,
-        };
-        if let Some(watchers) = groups.get_mut(interest) {
-            watchers.remove(&watcher);
-            if watchers.is_empty() {
+        let leave = |groups: &mut BTreeMap<Interest, BTreeSet<W>>| {
+            if groups
+                .get_mut(interest)
+                .is_some_and(|watchers| watchers.remove(&watcher) && watchers.is_empty())
+            {
                 groups.remove(interest);
             }
+            groups.is_empty()
+        };
+        let leave_keyed = |by_key: &mut ByKey<W>| {
+            if by_key.get_mut(&interest.key).is_some_and(leave) {
+                by_key.remove(&interest.key);
+            }
+            by_key.is_empty()
+        };
+        if interest.end == End::Single {
+            leave_keyed(&mut self.single);
+        } else if !interest.is_prefix() {
+            leave(&mut self.ranges);
+        } else if self.prefixes.get_mut(&interest.key.len()).is_some_and(leave_keyed) {
+            self.prefixes.remove(&interest.key.len());
         }
-        if interest.end == End::Single && self.single.get(&interest.key).is_some_and(BTreeMap::is_empty) {
-            self.single.remove(&interest.key);
-        }
+    }
+
+    /// The groups that watch a key.
+    fn covering<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a Interest, &'a BTreeSet<W>)> {
+        let prefixes =
+            self.prefixes.iter().filter_map(move |(length, by_key)| by_key.get(key.get(..*length)?));
+        let ranges = self.ranges.iter().filter(move |(interest, _)| interest.covers(key));
+        self.single.get(key).into_iter().chain(prefixes).flatten().chain(ranges)
     }
 
     /// `false` if it is soon seen that no group wants any of `events`.
     pub fn may_want(&self, events: &[Event]) -> bool {
-        let is_watched =
-            |key: &[u8]| self.single.contains_key(key) || self.ranges.keys().any(|range| range.covers(key));
-        self.ranges.len().saturating_mul(events.len()) > FEW_RANGES
+        let is_watched = |key: &[u8]| self.covering(key).next().is_some();
+        (self.ranges.len() + self.prefixes.len()).saturating_mul(events.len()) > FEW_RANGES
             || events.iter().filter_map(|event| event.kv.as_ref()).any(|entry| is_watched(&entry.key))
     }
 
@@ -160,9 +187,7 @@ impl<W: Copy + Ord> Groups<W> {
         let mut wanting: BTreeMap<&Interest, (&BTreeSet<W>, Vec<usize>)> = BTreeMap::new();
         for (place, event) in events.iter().enumerate() {
             let Some(kv) = &event.kv else { continue };
-            let single = self.single.get(&kv.key).into_iter().flatten();
-            let ranges = self.ranges.iter().filter(|(interest, _)| interest.covers(&kv.key));
-            for (interest, watchers) in single.chain(ranges) {
+            for (interest, watchers) in self.covering(&kv.key) {
                 if interest.passes(event.r#type()) {
                     wanting.entry(interest).or_insert((watchers, Vec::new())).1.push(place);
                 }
@@ -227,7 +252,7 @@ mod tests {
         #[test]
         fn every_watcher_gets_exactly_what_it_covers(
             watchers in proptest::collection::vec((0u8..4, 0u8..5), 0..12),
-            keys in proptest::collection::vec(0u8..4, 0..6),
+            keys in proptest::collection::vec(proptest::collection::vec(0u8..4, 1..3), 0..6),
             removed in 0usize..12,
         ) {
             let mut groups = Groups::default();
@@ -242,12 +267,12 @@ mod tests {
                 let (number, interest) = kept.remove(removed);
                 groups.remove(&interest, number);
             }
-            let events: Vec<Event> = keys.iter().map(|key| event(&[*key], EventType::Put)).collect();
+            let events: Vec<Event> = keys.iter().map(|key| event(key, EventType::Put)).collect();
             let wanting = groups.wanting(&events);
             prop_assert!(wanting.is_empty() || groups.may_want(&events));
             for (number, interest) in kept {
                 let want: Vec<usize> =
-                    (0..keys.len()).filter(|place| interest.covers(&[keys[*place]])).collect();
+                    (0..keys.len()).filter(|place| interest.covers(&keys[*place])).collect();
                 let got = wanting.get(&interest).map_or(Vec::new(), |(watchers, places)| {
                     if watchers.contains(&number) { places.clone() } else { Vec::new() }
                 });
