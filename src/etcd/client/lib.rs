@@ -300,7 +300,20 @@ impl Client {
         range_end: impl Into<Bytes>,
         options: WatchOptions,
     ) -> Watch {
-        Watch::start(Arc::clone(&self.caller), key.into(), range_end.into(), options)
+        Watch::start(
+            Arc::clone(&self.caller),
+            key.into(),
+            range_end.into(),
+            options,
+            watch::OnDisconnect::Resume,
+        )
+    }
+
+    /// A watch that ends with its connection, for callers that then read their keys again. To resume a watch, a
+    /// member scans all history since its last event, which is expensive if thousands do so after an outage.
+    pub fn watch_once(&self, key: Bytes, range_end: Bytes, from_revision: i64) -> Watch {
+        let options = WatchOptions { from_revision, ..WatchOptions::default() };
+        Watch::start(Arc::clone(&self.caller), key, range_end, options, watch::OnDisconnect::End)
     }
 }
 

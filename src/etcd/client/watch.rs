@@ -89,14 +89,27 @@ pub struct Watch {
     task: JoinHandle<()>,
 }
 
+/// The reaction of a watch to a lost connection.
+#[derive(PartialEq, Eq)]
+pub(crate) enum OnDisconnect {
+    Resume,
+    End,
+}
+
 impl Watch {
-    pub(crate) fn start(caller: Arc<Caller>, key: Bytes, range_end: Bytes, options: WatchOptions) -> Self {
+    pub(crate) fn start(
+        caller: Arc<Caller>,
+        key: Bytes,
+        range_end: Bytes,
+        options: WatchOptions,
+        on_disconnect: OnDisconnect,
+    ) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_ITEMS);
         let position = Position { next: options.from_revision, cluster_id: None };
         let (progress, questions) = mpsc::channel(PROGRESS_QUESTIONS);
         let worker =
             Worker { caller, key, range_end, options, sender, questions, position, may_log_in: true };
-        let task = tokio::spawn(worker.run());
+        let task = tokio::spawn(worker.run(on_disconnect));
         Self { items: ReceiverStream::new(receiver), progress, task }
     }
 
@@ -205,9 +218,12 @@ struct Worker {
 struct Finished;
 
 impl Worker {
-    async fn run(mut self) {
+    async fn run(mut self, on_disconnect: OnDisconnect) {
         while self.connect_and_follow().await.is_ok() {
             tokio::time::sleep(RETRY_PAUSE).await;
+            if on_disconnect == OnDisconnect::End {
+                return;
+            }
         }
     }
 
