@@ -1,24 +1,23 @@
 //! Reads the cluster's state from the store.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use proa_admin_client::Result;
 use proa_admin_model::view::{Lock, Rollout, View};
-use proa_fleet_model::{
-    cluster::Cluster,
-    registry::{PREFIX, Revision},
-};
+use proa_fleet_daemon::{cache::Cache, mirror::Mirror};
+use proa_fleet_model::registry::{PREFIX, Revision};
 use proa_update_engine::locksmith::{Store, config::Config};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 
-use crate::system::{blocking, lock, probe};
+use crate::system::{lock, probe};
 use crate::{daemon::Daemon, updates};
 
 /// The longest wait for a change. Locks and rollouts are not watched, so they are this fresh.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Each reader holds a copy of the registry in memory.
-static READERS: Semaphore = Semaphore::const_new(2);
+/// While a dashboard is open, only changes are read from the store.
+static MIRROR: LazyLock<Cache<Mirror>> = LazyLock::new(Cache::default);
 
 /// With the query `after=REVISION`, first waits until the registry changes.
 pub async fn read(daemon: &Daemon, query: Option<String>) -> Result<View> {
@@ -27,13 +26,7 @@ pub async fn read(daemon: &Daemon, query: Option<String>) -> Result<View> {
         let mut changes = registry.watch(PREFIX, Revision(after.min(i64::MAX - 1)));
         let _ = tokio::time::timeout(POLL_TIMEOUT, changes.next()).await;
     }
-    let reader = READERS.acquire().await?;
-    let snapshot = registry.read(PREFIX).await?;
-    let mut view = blocking(move || {
-        let _reader = reader;
-        Ok(View::of(&Cluster::from_entries(snapshot.entries), snapshot.revision.0))
-    })
-    .await?;
+    let mut view = MIRROR.read(registry, |mirror| View::of(&mirror.cluster, mirror.revision.0)).await?;
     // The updater has its own store settings, and may have none.
     let (locks, rollouts) = tokio::join!(probe(add_locks(daemon, &mut view)), probe(rollouts(daemon)));
     if let Err(error) = locks.and(rollouts.map(|rollouts| view.rollouts = rollouts)) {

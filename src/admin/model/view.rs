@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proa_fleet_model::api::{self, UnitState};
 use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::lookup::Files;
 use proa_fleet_model::service::status::{self, ServiceStatus};
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +70,7 @@ impl View {
     /// The parts that come from fleet's registry.
     pub fn of(cluster: &Cluster, revision: i64) -> Self {
         let catalog = cluster.catalog();
-        let waiting = api::units(cluster).into_iter().filter(|unit| {
+        let waiting = api::units(cluster, Files::Summarized).into_iter().filter(|unit| {
             let is_replica = unit.name.parse().is_ok_and(|name| catalog.replica(&name).is_some());
             unit.desired_state != "inactive"
                 && unit.machine_id.is_empty()

@@ -29,15 +29,13 @@ use crate::{
     quadlet::{self, Generator},
     reporter::States,
     schedule::Schedule,
-    systemd::{self, Systemd, UnitStatus},
+    systemd::{self, ServiceManager, UnitStatus},
     units_dir::{self, OnDisk, UnitsDir},
     watchdog,
 };
 use reloads::PostponedReloads;
 pub use support::Support;
 
-/// Signals are hints: this is how late the truth can be seen without one.
-const LOOK: Duration = Duration::from_secs(1);
 /// Between two looks however many hints there are: at most 25 a second.
 const PAUSE: Duration = Duration::from_millis(40);
 /// A unit whose step failed is tried again after this, then after twice as long, and so on.
@@ -70,8 +68,8 @@ impl Error {
 }
 
 /// One machine's agent.
-pub struct Agent {
-    systemd: Systemd,
+pub struct Agent<M> {
+    systemd: M,
     dir: UnitsDir,
     generator: Generator,
     schedule: watch::Receiver<Option<Arc<Schedule>>>,
@@ -109,10 +107,10 @@ fn now() -> Millis {
     Millis(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
 }
 
-impl Agent {
+impl<M: ServiceManager> Agent<M> {
     /// An agent that has not looked yet.
     pub fn new(
-        systemd: Systemd,
+        systemd: M,
         dir: UnitsDir,
         generator: Generator,
         schedule: watch::Receiver<Option<Arc<Schedule>>>,
@@ -148,7 +146,7 @@ impl Agent {
         let changed = self.systemd.changed();
         let mut trouble: Option<String> = None;
         loop {
-            watchdog::progress(LOOK);
+            watchdog::progress(M::POLL_INTERVAL);
             let passed = self.pass().await;
             self.monitor.pass_ends(passed.as_ref().err().and_then(Error::fault));
             let again_soon = match passed {
@@ -172,7 +170,7 @@ impl Agent {
                 continue;
             }
             tokio::select! {
-                () = sleep(LOOK) => {}
+                () = sleep(M::POLL_INTERVAL) => {}
                 () = changed.notified() => {}
                 Ok(()) = self.schedule.changed() => {}
             }
@@ -254,7 +252,7 @@ impl Agent {
         });
         for (name, have) in observed.iter().filter(|(_, have)| is_bad(have)) {
             if !self.complaints.contains_key(name) {
-                watchdog::progress(LOOK);
+                watchdog::progress(M::POLL_INTERVAL);
                 let complaint = journal::complaint(name, self.scope).await;
                 self.complaints.insert(name.clone(), (have.hash, complaint));
             }
@@ -333,7 +331,7 @@ impl Agent {
                 skipped.extend(unit);
                 continue;
             }
-            watchdog::progress(LOOK);
+            watchdog::progress(M::POLL_INTERVAL);
             if let Action::Start(name, _) = &action {
                 if may_start.is_none() {
                     may_start = Some(self.may_start().await);

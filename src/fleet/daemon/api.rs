@@ -1,10 +1,13 @@
 //! The HTTP API: what a request reads from the registry and writes to it.
 //!
 //! Every answer is read from the store anew, linearizably: whoever changed a
-//! unit sees the change in the next answer, from any machine.
+//! unit sees the change in the next answer, from any machine. Only the later pages of a list come from memory.
 
+mod batch;
 mod exec;
 mod forward;
+mod lists;
+mod reads;
 mod services;
 
 use std::{
@@ -18,31 +21,26 @@ use hyper::body::Incoming;
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error as StoreError;
 use proa_fleet_model::{
-    api::{
-        self, ApiError, Existing, MachinePage, PageToken, Put, UnitPage, UnitStatePage, from_json, is_dead,
-        judge_put, judge_restart,
-    },
-    cluster::Cluster,
-    cordon,
-    registry::{
-        CordonRecord, DesiredState, Key, MetadataRecord, PREFIX, cordons_prefix, machines_prefix,
-        states_prefix as states_of,
-    },
+    api::{self, ApiError, Existing, Put, from_json, judge_put, judge_restart},
+    cordon, lookup,
+    registry::{CordonRecord, DesiredState, Key, MetadataRecord},
     service::{commands::check_unmanaged, records::Phase},
     txn::{self, destroy_unit, set_metadata},
     unit_name::UnitName,
 };
 
 use crate::{
+    cache::Cache,
     config::Config,
     discovery,
     http::{Body, empty, full, json, read_body},
     journal::{self, Scope},
     journal_slots::{self, Pool, Slot, Slots},
+    mirror::Mirror,
     patch::Patch,
-    people::{self, User},
-    route::{Route, StateQuery, Which, route},
-    store::{Place, Snapshot, Store},
+    people::User,
+    route::{Route, Which, route},
+    store::{Place, Store},
 };
 
 /// Tells a machine that another one has passed a request on to it: not to pass it on again.
@@ -69,6 +67,8 @@ pub struct Api {
     store: Store,
     config: Arc<Config>,
     children: Slots,
+    mirror: Cache<Mirror>,
+    lists: lists::Lists,
     /// When the original's clients asked units that were launched to stop.
     lowered: Mutex<BTreeMap<String, Instant>>,
 }
@@ -76,7 +76,14 @@ pub struct Api {
 impl Api {
     /// The API of one machine.
     pub fn new(store: Store, config: Arc<Config>) -> Self {
-        Self { store, config, children: Slots::default(), lowered: Mutex::default() }
+        Self {
+            store,
+            config,
+            children: Slots::default(),
+            mirror: Cache::default(),
+            lists: lists::Lists::default(),
+            lowered: Mutex::default(),
+        }
     }
 
     /// Answers one request.
@@ -109,6 +116,13 @@ impl Api {
         user.admit(request.method(), uri.path())?;
         match route {
             Route::Units(token) => self.units(token, is_own).await,
+            Route::AllUnits => self.all_units().await,
+            Route::AllStates => self.all_states().await,
+            Route::AllMachines => self.all_machines().await,
+            Route::Lookup(names, files) => {
+                Ok(json(StatusCode::OK, &lookup::reports(&self.read_units(&names).await?, &names, files)))
+            }
+            Route::PatchUnits => self.patch_units(&user, request).await,
             Route::Unit(name) => self.unit(&name, is_own).await,
             Route::RestartUnit(name) => {
                 user.change("restart unit", name.as_str(), self.restart_unit(&name)).await
@@ -122,7 +136,7 @@ impl Api {
             Route::State(name) => self.state(&name).await,
             Route::Machines(token) => self.machines(token).await,
             Route::PatchMachines => self.patch_machines(&user, request).await,
-            Route::Cordons => Ok(json(StatusCode::OK, &cordon::cordons(&self.cluster().await?))),
+            Route::Cordons => Ok(json(StatusCode::OK, &cordon::cordons(&self.read_cordons().await?))),
             Route::Cordon(which) => {
                 let gone = || ApiError::new(404, "machine is not cordoned");
                 let machine = self.machine(which);
@@ -130,7 +144,9 @@ impl Api {
                 if self.store.get(&Key::Cordon(machine)).await.map_err(no_store)?.is_none() {
                     return Err(gone());
                 }
-                let cordon = cordon::cordon(&self.cluster().await?, machine).ok_or_else(gone)?;
+                // A drain is polled, and its report covers the siblings of all units on the machine.
+                let cordon = self.mirror.read(&self.store, move |it| cordon::cordon(&it.cluster, machine));
+                let cordon = cordon.await.map_err(no_store)?.ok_or_else(gone)?;
                 Ok(json(StatusCode::OK, &cordon))
             }
             Route::PutCordon(which) => {
@@ -161,28 +177,6 @@ impl Api {
                 self.forward(&name, &path, is_forwarded, journal_slots::viewer(&request)).await
             }
         }
-    }
-
-    async fn cluster(&self) -> Result<Cluster, ApiError> {
-        let snapshot = self.store.read(PREFIX).await.map_err(no_store)?;
-        Ok(Cluster::from_entries(snapshot.entries))
-    }
-
-    fn page(&self, token: Option<String>) -> Result<PageToken, ApiError> {
-        let limit = self.config.token_limit;
-        match token {
-            Some(token) => PageToken::decode(&token, limit),
-            None => Ok(PageToken::first(limit)),
-        }
-    }
-
-    async fn units(&self, token: Option<String>, is_own: bool) -> Result<Response<Body>, ApiError> {
-        let page = self.page(token)?;
-        let (mut units, next_page_token) = page.cut(api::units(&self.cluster().await?));
-        if !is_own {
-            units.iter_mut().for_each(|unit| self.tell_as_the_original(unit));
-        }
-        Ok(json(StatusCode::OK, &UnitPage { units, next_page_token }))
     }
 
     fn tell_as_the_original(&self, unit: &mut api::Unit) {
@@ -220,11 +214,8 @@ impl Api {
 
     async fn unit(&self, name: &str, is_own: bool) -> Result<Response<Body>, ApiError> {
         let name = name.parse::<UnitName>().map_err(|_| ApiError::no_such_unit())?;
-        // Clients that wait for a unit to vanish ask often.
-        if self.store.get(&Key::Unit(name.clone())).await.map_err(no_store)?.is_none() {
-            return Err(ApiError::no_such_unit());
-        }
-        let mut unit = api::unit(&self.cluster().await?, &name).ok_or_else(ApiError::no_such_unit)?;
+        let mut unit = api::unit(&self.read_units(std::slice::from_ref(&name)).await?, &name)
+            .ok_or_else(ApiError::no_such_unit)?;
         if !is_own {
             self.tell_as_the_original(&mut unit);
         }
@@ -248,12 +239,9 @@ impl Api {
     }
 
     async fn set_unit(&self, name: &str, body: &api::Unit, is_own: bool) -> Result<Response<Body>, ApiError> {
-        if let Ok(name) = name.parse() {
-            check_unmanaged(self.service_of(&name).await?.catalog(), &name, &[])?;
-        }
         for _ in 0..MAX_ATTEMPTS {
             let existing = match name.parse::<UnitName>() {
-                Ok(name) => self.existing(&name).await?,
+                Ok(name) => self.read_for_change(std::slice::from_ref(&name)).await?.unmanaged(&name)?,
                 // The judge says what is wrong with the name.
                 Err(_) => Existing::default(),
             };
@@ -286,57 +274,7 @@ impl Api {
 
     /// What a change of this unit is judged by.
     async fn existing(&self, name: &UnitName) -> Result<Existing, ApiError> {
-        let places = [Place::Key(Key::Unit(name.clone())), Place::Under(states_of(name))];
-        let Snapshot { revision: read_at, entries } =
-            self.store.read_together(&places).await.map_err(no_store)?;
-        let cluster = Cluster::from_entries(entries);
-        let unit = cluster.known_unit(name);
-        if unit.is_none() && cluster.units().contains_key(name) {
-            return Err(ApiError::new(500, format!("cannot parse the registry record of {name}")));
-        }
-        let states = cluster.states().get(name).into_iter().flat_map(BTreeMap::values);
-        Ok(Existing { unit, read_at, is_dead: unit.is_some_and(|unit| is_dead(&unit, states)) })
-    }
-
-    async fn states(&self, query: StateQuery) -> Result<Response<Body>, ApiError> {
-        let page = self.page(query.token.clone())?;
-        let snapshot = self.store.read(&states_prefix()).await.map_err(no_store)?;
-        let mut states = api::unit_states(&Cluster::from_entries(snapshot.entries));
-        let machine = query.machine.map(|machine| machine.to_string());
-        states.retain(|state| machine.as_ref().is_none_or(|machine| state.machine_id == *machine));
-        states.retain(|state| query.unit.as_ref().is_none_or(|unit| state.name == *unit));
-        let (states, token) = page.cut(states);
-        let next_page_token = query.next(token);
-        Ok(json(StatusCode::OK, &UnitStatePage { states, next_page_token }))
-    }
-
-    async fn state(&self, name: &str) -> Result<Response<Body>, ApiError> {
-        let gone = || ApiError::new(404, "unit state does not exist");
-        let snapshot = self.store.read(&states_prefix()).await.map_err(no_store)?;
-        let states = api::unit_states(&Cluster::from_entries(snapshot.entries));
-        let state = states.into_iter().find(|state| state.name == name).ok_or_else(gone)?;
-        Ok(json(StatusCode::OK, &state))
-    }
-
-    async fn machines(&self, token: Option<String>) -> Result<Response<Body>, ApiError> {
-        let page = self.page(token)?;
-        let cluster = self.machine_records().await?;
-        let (machines, next_page_token) = page.cut(api::machines(&cluster));
-        let mut response = json(StatusCode::OK, &MachinePage { machines, next_page_token });
-        let alive = cluster.machines().keys().copied().collect();
-        if people::is_open(&self.store.client(), &self.config, &alive).await.map_err(no_store)? {
-            response.headers_mut().insert(OPEN, HeaderValue::from_static("1"));
-        }
-        Ok(response)
-    }
-
-    async fn machine_records(&self) -> Result<Cluster, ApiError> {
-        let places = [
-            Place::Under(machines_prefix()),
-            Place::Under(format!("{PREFIX}metadata/")),
-            Place::Under(cordons_prefix()),
-        ];
-        Ok(Cluster::from_entries(self.store.read_together(&places).await.map_err(no_store)?.entries))
+        self.read_for_change(std::slice::from_ref(name)).await?.existing(name)
     }
 
     async fn patch_machines(
@@ -383,7 +321,7 @@ impl Api {
         value: &Option<String>,
     ) -> Result<(), ApiError> {
         for _ in 0..MAX_ATTEMPTS {
-            let cluster = self.machine_records().await?;
+            let cluster = self.read(&[Place::Key(Key::Metadata(machine))]).await?.cluster;
             let (mut record, read_at) = match cluster.set_metadata(machine) {
                 Some((record, revision)) => (record.clone(), Some(revision)),
                 None => (MetadataRecord::new(), None),
@@ -410,10 +348,6 @@ impl Api {
         let pool = journal_slots::viewer(request).map_or(pool, Pool::Viewer);
         self.children.take(pool).map_err(|busy| ApiError::new(503, busy.to_string()))
     }
-}
-
-fn states_prefix() -> String {
-    format!("{PREFIX}states/")
 }
 
 fn is_json(request: &Request<Incoming>) -> Result<(), ApiError> {

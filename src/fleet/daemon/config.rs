@@ -41,12 +41,23 @@ pub const PROGRAM: Program = Program {
         setting("etcd-keyfile", "", "private key file for etcd-certfile", checks::any),
         setting("etcd-key-prefix", "/proa/fleet/", "key prefix of the unit registry in the store", prefix),
         setting("etcd-request-timeout", "5", "timeout for requests to the store, in seconds", seconds),
-        setting("engine-reconcile-interval", "2.0", "interval between scheduler runs, in seconds", seconds),
+        setting(
+            "engine-reconcile-interval",
+            "2.0",
+            "interval between periodic scheduler runs, in seconds",
+            seconds,
+        ),
         setting(
             "agent-ttl",
             "30s",
             "TTL of the machine's lease, after which an unresponsive machine is considered dead",
             ttl,
+        ),
+        setting(
+            "boot-grace-period",
+            "5m",
+            "time to wait for machines that are still booting after a cluster-wide power failure; 0s disables it",
+            grace_period,
         ),
         setting(
             "public-ip",
@@ -111,6 +122,8 @@ pub struct Config {
     pub reconcile_interval: Duration,
     /// Time to live of this machine's lease.
     pub agent_ttl: Duration,
+    /// The time for which units wait for their machines after a power failure.
+    pub boot_grace: Duration,
     /// The address that others reach this machine by.
     pub public_ip: IpAddr,
     /// What units can ask for.
@@ -226,6 +239,7 @@ impl Config {
             request_timeout: Duration::from_secs_f64(settings.parsed("etcd-request-timeout")),
             reconcile_interval: Duration::from_secs_f64(settings.parsed("engine-reconcile-interval")),
             agent_ttl: settings.duration("agent-ttl"),
+            boot_grace: settings.duration("boot-grace-period"),
             public_ip,
             metadata: pairs(settings.get("metadata")).expect("checked by metadata"),
             units_directory: PathBuf::from(settings.get("units-directory")),
@@ -357,6 +371,11 @@ fn ttl(value: &str) -> Result<(), String> {
         Ok(ttl) if (2..=3600).contains(&ttl.as_secs()) => Ok(()),
         Ok(_) | Err(_) => Err("expected a duration from 2s to 1h, such as 30s".into()),
     }
+}
+
+fn grace_period(value: &str) -> Result<(), String> {
+    let is_valid = duration::parse(value).is_ok_and(|period| period.as_secs() <= 3600);
+    is_valid.then_some(()).ok_or_else(|| "expected a duration from 0s to 1h, such as 5m".into())
 }
 
 fn ip(value: &str) -> Result<(), String> {

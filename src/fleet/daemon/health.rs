@@ -35,7 +35,7 @@ const PROBE_WAIT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Monitor {
     shared: Arc<Shared>,
-    probe_requests: SyncSender<()>,
+    probe_requests: Option<SyncSender<()>>,
 }
 
 struct Shared {
@@ -58,13 +58,21 @@ impl Monitor {
     /// # Errors
     /// When no thread can be created.
     pub fn start(units_directory: PathBuf) -> io::Result<Self> {
-        let probed = watch::Sender::new(None);
-        let shared = Arc::new(Shared { epoch: Instant::now(), state: Mutex::default(), probed });
+        let Self { shared, .. } = Self::without_disks();
         let (probe_requests, requests) = mpsc::sync_channel(1);
         let for_thread = Arc::clone(&shared);
         let probe = move || for_thread.keep_probing(&units_directory, &requests);
         thread::Builder::new().name("disk-probe".to_owned()).spawn(probe)?;
-        Ok(Self { shared, probe_requests })
+        Ok(Self { shared, probe_requests: Some(probe_requests) })
+    }
+
+    /// A monitor that probes nothing.
+    pub fn without_disks() -> Self {
+        let probed = watch::Sender::new(None);
+        Self {
+            shared: Arc::new(Shared { epoch: Instant::now(), state: Mutex::default(), probed }),
+            probe_requests: None,
+        }
     }
 
     /// Keeps `degradation` current until the task is dropped.
@@ -98,8 +106,9 @@ impl Monitor {
 
     /// Whether a disk probe that began after `moment` has completed, successfully or not; waits a little for one.
     pub async fn has_probed_after(&self, moment: Instant) -> bool {
+        let Some(requests) = &self.probe_requests else { return true };
         // A full queue holds a request already.
-        let _ = self.probe_requests.try_send(());
+        let _ = requests.try_send(());
         let mut probed = self.shared.probed.subscribe();
         let is_recent = |began: &Option<Instant>| began.is_some_and(|began| began >= moment);
         timeout(PROBE_WAIT, probed.wait_for(is_recent)).await.is_ok()

@@ -19,6 +19,7 @@
 
 mod agent;
 mod api;
+pub mod cache;
 pub mod certificates;
 pub mod client;
 pub mod config;
@@ -34,6 +35,7 @@ pub mod journal;
 mod journal_slots;
 mod locks;
 mod membership;
+pub mod mirror;
 mod network_starter;
 mod original;
 mod patch;
@@ -45,6 +47,7 @@ mod route;
 mod schedule;
 mod secrets;
 mod serve;
+pub mod simulation;
 pub mod store;
 mod systemd;
 mod units_dir;

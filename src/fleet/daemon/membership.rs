@@ -17,17 +17,28 @@ use proa_base::copied::take_new_id;
 use proa_etcd_client::Error;
 use proa_fleet_model::{
     cluster::Cluster,
-    registry::{Degradation, Key, LeaseId, MachineRecord, Revision},
+    registry::{Degradation, Key, LeaseId, MachineRecord, Recovery, Revision, schedule_prefix},
     txn::announce_machine,
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
-use crate::{config::Config, store::Store, watchdog};
+use crate::{
+    config::Config,
+    store::{Place, Store},
+    units_dir::Boot,
+    watchdog,
+};
 
 /// Between two attempts to reach a store that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Beats in one time to live: two of three may be lost.
-const BEATS: u32 = 3;
+/// The interval between renewals, as a part of the TTL: two of three may be lost. By default that is just under
+/// the 10 s of silence after which the connection would need a ping as well.
+const RENEWAL_PERCENT: u32 = 32;
+/// Added to the TTL for [`Recovery::Early`]: the store's election, and the engine's.
+const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
 
 /// Why this machine is not in the cluster yet.
 #[derive(Debug, thiserror::Error)]
@@ -40,29 +51,74 @@ enum Outside {
     Contended,
 }
 
+/// Whether this machine has come back from a crash or a power failure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reboot {
+    /// The store has not responded yet.
+    Unknown,
+    /// The machine is new or was drained, or only fleetd has restarted.
+    Orderly,
+    /// It has, and reached the store at this time.
+    Unplanned(Instant),
+}
+
+impl Reboot {
+    async fn detect(store: &Store, config: &Config, boot: &Boot) -> Result<Self, Error> {
+        let id = config.machine_id;
+        let places =
+            [Place::Key(Key::Machine(id)), Place::Key(Key::Cordon(id)), Place::Under(schedule_prefix(id))];
+        let cluster = Cluster::from_entries(store.read_together(&places).await?.entries);
+        let has_rebooted = match cluster.machines().get(&id) {
+            Some(Some(old)) if !old.boot.is_empty() => old.boot != boot.mark,
+            Some(_) | None => boot.is_new && cluster.units_on(id).next().is_some(),
+        };
+        Ok(if has_rebooted && !cluster.is_draining(id) {
+            Self::Unplanned(Instant::now())
+        } else {
+            Self::Orderly
+        })
+    }
+
+    /// The current stage of the recovery, and the time until it ends.
+    fn stage(self, config: &Config) -> Option<(Recovery, Duration)> {
+        let Self::Unplanned(since) = self else { return None };
+        let ends = [(Recovery::Early, RECOVERY_MARGIN), (Recovery::Late, config.boot_grace)];
+        ends.into_iter()
+            .find_map(|(stage, end)| Some((stage, (config.agent_ttl + end).checked_sub(since.elapsed())?)))
+    }
+}
+
 /// Keeps this machine in the cluster until the task is dropped; `lease` says
-/// under which lease, or `None` while the store says that there is none. `boot` is the mark of this boot.
+/// under which lease, or `None` while the store says that there is none.
 pub async fn run(
     store: Store,
     config: Arc<Config>,
-    boot: String,
+    boot: Boot,
     lease: watch::Sender<Option<LeaseId>>,
     mut degradation: watch::Receiver<Option<Degradation>>,
 ) {
     // What was said last: each reason is told once, not at each attempt.
     let mut told = None;
     let mut twin_since: Option<Instant> = None;
+    let mut reboot = Reboot::Unknown;
     loop {
         watchdog::progress(RETRY_PAUSE);
-        let record = record(&config, &boot, degradation.borrow_and_update().clone());
-        match register(&store, &config, &record).await {
+        let mut record = record(&config, &boot.mark, degradation.borrow_and_update().clone());
+        let registered = async {
+            if reboot == Reboot::Unknown {
+                reboot = Reboot::detect(&store, &config, &boot).await?;
+            }
+            record.recovery = reboot.stage(&config).map(|(stage, _)| stage);
+            register(&store, &config, &record).await
+        };
+        match registered.await {
             Ok(id) => {
                 tracing::info!("machine {} joined the cluster", config.machine_id);
                 (told, twin_since) = (None, None);
                 lease.send_replace(Some(id));
                 tokio::select! {
-                    () = keep(&store, id, config.agent_ttl) => {}
-                    () = republish(&store, &config, record, id, &mut degradation) => {}
+                    () = keep(&store, id, config.agent_ttl * RENEWAL_PERCENT / 100) => {}
+                    () = republish(&store, &config, record, id, reboot, &mut degradation) => {}
                 }
                 lease.send_replace(None);
                 tracing::warn!("this machine's lease has expired; leaving units unchanged");
@@ -106,6 +162,7 @@ fn record(config: &Config, boot: &str, degraded: Option<Degradation>) -> Machine
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot: boot.to_owned(),
         degraded,
+        recovery: None,
         host: Some(crate::host::describe()),
     }
 }
@@ -138,17 +195,25 @@ async fn register(store: &Store, config: &Config, record: &MachineRecord) -> Res
     announced.map(|_| lease).ok_or(Outside::Contended)
 }
 
-/// Rewrites the record whenever the machine's health changes. Never returns: only [`keep`] knows when the
+/// Rewrites the record whenever the machine's health or recovery changes. Never returns: only [`keep`] knows when the
 /// lease has expired.
 async fn republish(
     store: &Store,
     config: &Config,
     mut record: MachineRecord,
     lease: LeaseId,
+    reboot: Reboot,
     degradation: &mut watch::Receiver<Option<Degradation>>,
 ) {
-    while degradation.changed().await.is_ok() {
+    loop {
+        let (stage, left) = reboot.stage(config).unzip();
+        if stage == record.recovery
+            && let Ok(Err(_)) = timeout(left.unwrap_or(Duration::MAX), degradation.changed()).await
+        {
+            break;
+        }
         loop {
+            record.recovery = reboot.stage(config).map(|(stage, _)| stage);
             record.degraded = degradation.borrow_and_update().clone();
             let written = async {
                 let read_at = replaceable(store, config, &record).await?;
@@ -164,8 +229,7 @@ async fn republish(
 }
 
 /// Returns when the store says that the lease is no more; its silence is no such word.
-pub(crate) async fn keep(store: &Store, lease: LeaseId, ttl: Duration) {
-    let beat = ttl / BEATS;
+pub(crate) async fn keep(store: &Store, lease: LeaseId, beat: Duration) {
     let mut answered = true;
     loop {
         watchdog::progress(beat);

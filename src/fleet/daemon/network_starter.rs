@@ -7,13 +7,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     store::Store,
-    systemd::{Bus, Error, Systemd},
+    systemd::{Bus, Error, ServiceManager, Systemd},
 };
 
 const UNIT: &str = "netd.service";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The time between two reads if the watch stays silent.
-const RESYNC: Duration = Duration::from_secs(60);
+const RESYNC: Duration = Duration::from_secs(600);
 
 /// Never returns. Published ports answer on every machine, also on one without a replica.
 pub async fn run(store: Store) {

@@ -33,6 +33,15 @@ pub struct Generator {
 }
 
 impl Generator {
+    /// podman's generator, for the systemd instance in `config`.
+    pub fn of(config: &crate::config::Config) -> Self {
+        Self {
+            program: "/usr/libexec/podman/quadlet".into(),
+            folder: config.units_directory.join(".quadlet"),
+            is_user: config.systemd_user,
+        }
+    }
+
     /// The file for systemd that a text with `[Container]` stands for.
     ///
     /// # Errors

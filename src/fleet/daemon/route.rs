@@ -4,7 +4,11 @@ mod services;
 
 use http::{Method, StatusCode};
 use proa_base::ids::MachineId;
-use proa_fleet_model::{api::ApiError, unit_name::UnitName};
+use proa_fleet_model::{
+    api::ApiError,
+    lookup::{Files, MAX_BATCH_UNITS},
+    unit_name::UnitName,
+};
 
 use crate::journal::{MAX_LINES, Output, Request};
 pub use services::ServiceRoute;
@@ -14,6 +18,16 @@ pub use services::ServiceRoute;
 pub enum Route {
     /// `GET /units`, with a page token.
     Units(Option<String>),
+    /// `GET /units?all=true`: one page, with summaries instead of files. Earlier releases ignore the parameter.
+    AllUnits,
+    /// `GET /state?all=true`: one page.
+    AllStates,
+    /// `GET /machines?all=true`: one page.
+    AllMachines,
+    /// `GET /lookup?units=NAME,NAME[&summary=true]`.
+    Lookup(Vec<UnitName>, Files),
+    /// `PATCH /units`: a list of the bodies of `PUT /units/NAME`.
+    PatchUnits,
     /// `GET /units/NAME`.
     Unit(String),
     /// `PUT /units/NAME`.
@@ -81,10 +95,16 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
     let parts: Vec<String> = rest.trim_end_matches('/').split('/').map(decode).collect::<Result<_, _>>()?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let query = pairs(query)?;
+    let wants_all = query.len() == 1 && get(&query, "all") == Some("true");
     match (parts.as_slice(), method) {
         ([first, ..], _) if services::COLLECTIONS.contains(first) => {
             services::route(method, &parts, &query).map(Route::Service)
         }
+        (["units"], &Method::GET) if wants_all => Ok(Route::AllUnits),
+        (["state"], &Method::GET) if wants_all => Ok(Route::AllStates),
+        (["machines"], &Method::GET) if wants_all => Ok(Route::AllMachines),
+        (["lookup"], &Method::GET) => lookup(&query),
+        (["units"], &Method::PATCH) => Ok(Route::PatchUnits),
         (["units"], &Method::GET) => Ok(Route::Units(only_token(&query)?)),
         (["units", name], &Method::GET) => Ok(Route::Unit((*name).to_owned())),
         (["units", name], &Method::PUT) => Ok(Route::PutUnit((*name).to_owned())),
@@ -103,7 +123,7 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
         (["cordons", machine], &Method::PUT) => Ok(Route::PutCordon(which(machine)?)),
         (["cordons", machine], &Method::DELETE) => Ok(Route::DeleteCordon(which(machine)?)),
         (
-            ["units" | "state" | "machines" | "cordons" | "discovery"]
+            ["units" | "state" | "machines" | "cordons" | "discovery" | "lookup"]
             | ["units" | "state" | "cordons", _]
             | ["units", _, "journal" | "status" | "restart" | "exec"],
             _,
@@ -190,6 +210,14 @@ impl StateQuery {
     }
 }
 
+fn lookup(query: &Query) -> Result<Route, ApiError> {
+    let names = get(query, "units").filter(|names| names.split(',').count() <= MAX_BATCH_UNITS);
+    let names = names
+        .ok_or_else(|| bad(format!("expected units= with 1 to {MAX_BATCH_UNITS} comma-separated names")))?;
+    let files = if get(query, "summary") == Some("true") { Files::Summarized } else { Files::Whole };
+    Ok(Route::Lookup(names.split(',').map(unit).collect::<Result<_, _>>()?, files))
+}
+
 fn journal(query: &Query) -> Result<Request, ApiError> {
     let mut request = Request { lines: 10, follow: false, output: Output::SHORT };
     for (key, value) in query {
@@ -269,6 +297,15 @@ mod tests {
         check("GET", "/fleet/v1/nothing", Err(404));
         check("GET", "/fleet/v2/units", Err(404));
         check("GET", "/", Err(404));
+        check("GET", "/fleet/v1/units?all=true", Ok(Route::AllUnits));
+        check(
+            "GET",
+            "/fleet/v1/lookup?units=a%401.service",
+            Ok(Route::Lookup(vec![name().parse().unwrap()], Files::Whole)),
+        );
+        check("GET", "/fleet/v1/lookup", Err(400));
+        check("GET", "/fleet/v1/lookup?units=a.service,b", Err(400));
+        check("GET", &format!("/fleet/v1/lookup?units={}", ["a.service"; 251].join(",")), Err(400));
         check("GET", "/fleet/v1/units/%zz", Err(400));
     }
 

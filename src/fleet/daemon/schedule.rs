@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error;
 use proa_fleet_model::{
@@ -34,8 +35,8 @@ use crate::{
     watchdog,
 };
 
-/// Between two full reads with a watch in place. 1000 machines make 17 small reads a second of it.
-const RESYNC: Duration = Duration::from_secs(60);
+/// Between two full reads with a watch in place. A lost connection causes one as well.
+const RESYNC: Duration = Duration::from_secs(600);
 /// Between two full reads without watches. Source: the original's agent looks every 5 s.
 const POLL: Duration = Duration::from_secs(5);
 /// Between two attempts to reach a store that did not answer.
@@ -112,7 +113,7 @@ async fn follow(
     }
     *newest = snapshot.revision;
     let mut cluster = Cluster::from_entries(snapshot.entries);
-    let mut current = gather(store, vault, machine, &cluster, known).await?;
+    let mut current = gather(store, vault, machine, &cluster, known, Secrets::Changed).await?;
     schedule.send_replace(Some(Arc::clone(&current)));
     if !watches {
         sleep(POLL).await;
@@ -123,20 +124,28 @@ async fn follow(
     let mut secrets = store.watch(&format!("{PREFIX}secrets/"), snapshot.revision);
     loop {
         watchdog::progress(RESYNC);
-        let change = tokio::select! {
-            change = changes.next() => change,
-            change = secrets.next() => change,
-            () = sleep_until(resync) => return Ok(()),
-            () = sleep(POLL), if current.secrets.is_incomplete => return Ok(()),
-        };
-        let Change::Events(revision, events) = change else { return Ok(()) };
-        for event in events {
-            cluster.apply(event);
+        let (change, freshness) = tokio::select! {
+        biased;
+        change = secrets.next() => (change, Secrets::Changed),
+        change = changes.next() => (change, Secrets::Unchanged),
+                    () = sleep_until(resync) => return Ok(()),
+                    () = sleep(POLL), if current.secrets.is_incomplete => return Ok(()),
+                };
+        for change in std::iter::once(change).chain(std::iter::from_fn(|| changes.next().now_or_never())) {
+            let Change::Events(revision, events) = change else { return Ok(()) };
+            events.into_iter().for_each(|event| cluster.apply(event));
+            *newest = revision.max(*newest);
         }
-        *newest = revision.max(*newest);
-        current = gather(store, vault, machine, &cluster, current).await?;
+        current = gather(store, vault, machine, &cluster, current, freshness).await?;
         schedule.send_replace(Some(Arc::clone(&current)));
     }
+}
+
+/// Whether the watch has reported a change of any secret or registry login.
+#[derive(PartialEq, Eq)]
+enum Secrets {
+    Changed,
+    Unchanged,
 }
 
 /// The schedule with its files: those that are known already, and the rest from the store.
@@ -146,6 +155,7 @@ async fn gather(
     machine: MachineId,
     cluster: &Cluster,
     known: Arc<Schedule>,
+    secrets: Secrets,
 ) -> Result<Arc<Schedule>, Error> {
     let placements = cluster.schedule().get(&machine).cloned().unwrap_or_default();
     let hashes: BTreeSet<UnitHash> =
@@ -176,10 +186,22 @@ async fn gather(
         }
     }
     let requirements = schedule.units.iter().filter_map(|(name, record)| {
-        Some((name.clone(), Requirements::of(name, &schedule.files[&record.hash]).ok()?))
+        let unchanged =
+            known.requirements.get(name).filter(|_| known.units.get(name) == Some(record)).cloned();
+        Some((
+            name.clone(),
+            unchanged.or_else(|| Requirements::of(name, &schedule.files[&record.hash]).ok())?,
+        ))
     });
     schedule.requirements = requirements.collect();
-    schedule.secrets = delivery::fetch(vault, &schedule.requirements, &known.secrets).await?;
+    // The two watches are not ordered, so a unit that is restarted for a new secret must not rely on the other one.
+    let has_users = !known.secrets.units.is_empty()
+        || schedule.requirements.values().any(|asks| !asks.secrets.is_empty());
+    schedule.secrets = if has_users || secrets == Secrets::Changed || known.secrets.is_incomplete {
+        delivery::fetch(vault, &schedule.requirements, &known.secrets).await?
+    } else {
+        known.secrets.clone()
+    };
     schedule.last_runs = last_runs(store, &schedule.units).await?;
     Ok(Arc::new(schedule))
 }

@@ -110,11 +110,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     tasks.spawn(locks::run(store.clone(), Arc::clone(&config), lease_seen.clone(), wanted_seen.clone()));
     tasks.spawn(reporter::run(store.clone(), config.machine_id, lease_seen, states_seen));
     let systemd = Systemd::new(if config.systemd_user { Bus::of_user } else { Bus::of_system });
-    let generator = Generator {
-        program: "/usr/libexec/podman/quadlet".into(),
-        folder: config.units_directory.join(".quadlet"),
-        is_user: config.systemd_user,
-    };
+    let generator = Generator::of(&config);
     let agent = Agent::new(systemd, dir, generator, wanted_seen, states, monitor, Support::new(&config));
     tasks.spawn(watchdog.supervise("agent", agent.run()));
     if config.engine {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::body::Bytes;
 use proa_etcd_api::{
     etcdserverpb::{
@@ -13,14 +13,17 @@ use proa_etcd_api::{
 };
 use proa_etcd_client::{Client, Error, Timeouts, Watch, WatchItem, prefix_range};
 use proa_fleet_model::{
+    cluster::Cluster,
     registry::{Entry, Event, Key, LeaseId, PREFIX, Revision},
     txn::{Guard, MAX_TXN_OPS, Op, Txn},
 };
 use proa_net::tls::TlsFiles;
 
-/// Entries of one range request. 1000 records of 200 bytes are far from any
-/// limit of a message, and 10 000 units take ten round trips.
-const PAGE_ENTRIES: i64 = 1000;
+/// Entries of one range request: 5 MB of records, or 30 MB of typical unit files. For each page the store counts
+/// all remaining keys, so small pages would make a read quadratic.
+const PAGE_ENTRIES: i64 = 20_000;
+/// Concurrent requests of one read.
+const CONCURRENT_READS: usize = 4;
 
 /// The registry of one cluster.
 #[derive(Clone)]
@@ -48,10 +51,17 @@ pub enum Place {
     Under(String),
 }
 
+impl Place {
+    /// All records of one kind, such as `machines`.
+    pub fn all(kind: &str) -> Self {
+        Self::Under(format!("{PREFIX}{kind}/"))
+    }
+}
+
 /// One delivery of a watch on the registry.
 #[derive(Debug)]
 pub enum Change {
-    /// What happened, in order.
+    /// What happened, in order, and the revision up to which nothing is missing.
     Events(Revision, Vec<Event>),
     /// Some of it was lost, or the watch has ended: read everything anew.
     Lost,
@@ -130,19 +140,71 @@ impl Store {
     /// # Errors
     /// See [`Store::get`].
     pub async fn read_together(&self, places: &[Place]) -> Result<Snapshot, Error> {
-        let mut snapshot = Snapshot { revision: Revision(0), entries: Vec::new() };
-        for places in places.chunks(MAX_TXN_OPS) {
-            let success = places.iter().map(|place| self.lookup(place)).collect();
-            let request = TxnRequest { success, ..TxnRequest::default() };
-            let answer = self.client.txn(request).await?;
-            snapshot.revision = Revision(answer.header.map_or(0, |header| header.revision));
-            for response in answer.responses {
-                if let Some(response_op::Response::ResponseRange(range)) = response.response {
-                    snapshot.entries.extend(range.kvs.into_iter().map(|kv| entry(&self.prefix, kv)));
-                }
+        let (first, rest) = places.split_at(places.len().min(MAX_TXN_OPS));
+        let mut snapshot = self.read_batch(first, Revision(0)).await?;
+        snapshot.entries.extend(self.read_at(rest, snapshot.revision).await?);
+        Ok(snapshot)
+    }
+
+    /// Reads more of an earlier snapshot.
+    ///
+    /// # Errors
+    /// See [`Store::get`].
+    pub async fn read_at(&self, places: &[Place], revision: Revision) -> Result<Vec<Entry>, Error> {
+        let reads: Vec<_> =
+            places.chunks(MAX_TXN_OPS).map(|places| self.read_batch(places, revision)).collect();
+        stream::iter(reads).buffered(CONCURRENT_READS).map_ok(|part| part.entries).try_concat().await
+    }
+
+    /// Revision 0 stands for the current one.
+    async fn read_batch(&self, places: &[Place], revision: Revision) -> Result<Snapshot, Error> {
+        let mut snapshot = Snapshot { revision, entries: Vec::new() };
+        if places.is_empty() {
+            return Ok(snapshot);
+        }
+        let success = places.iter().map(|place| self.lookup(place, revision)).collect();
+        let answer = self.client.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+        snapshot.revision = Revision(answer.header.map_or(0, |header| header.revision));
+        for response in answer.responses {
+            if let Some(response_op::Response::ResponseRange(range)) = response.response {
+                snapshot.entries.extend(range.kvs.into_iter().map(|kv| entry(&self.prefix, kv)));
             }
         }
         Ok(snapshot)
+    }
+
+    /// The store's current revision, by a linearizable read.
+    ///
+    /// # Errors
+    /// See [`Store::get`].
+    pub async fn revision(&self) -> Result<Revision, Error> {
+        let request = RangeRequest { key: self.outward(PREFIX), count_only: true, ..RangeRequest::default() };
+        Ok(Revision(self.client.range(request).await?.header.map_or(0, |header| header.revision)))
+    }
+
+    /// Reads the whole registry. Its large parts are read concurrently, and parsed on another thread meanwhile.
+    ///
+    /// # Errors
+    /// See [`Store::get`].
+    pub async fn read_cluster(&self) -> Result<(Cluster, Revision), Error> {
+        let revision = self.revision().await?;
+        let mut bounds = ["", "cordons/", "schedule/", "states/", "units/"]
+            .map(|kind| self.outward(&format!("{PREFIX}{kind}")))
+            .to_vec();
+        bounds.push(prefix_range(&self.outward(PREFIX)).1);
+        let reads: Vec<_> = bounds
+            .windows(2)
+            .map(|pair| self.read_range((pair[0].clone(), pair[1].clone()), revision))
+            .collect();
+        let (parts, received) = std::sync::mpsc::channel::<Vec<Entry>>();
+        let parser = tokio::task::spawn_blocking(|| Cluster::from_entries(received.into_iter().flatten()));
+        let mut reads = stream::iter(reads).buffered(2);
+        while let Some(part) = reads.try_next().await? {
+            // The parser ends early only when the runtime shuts down.
+            let _ = parts.send(part.entries);
+        }
+        drop(parts);
+        Ok((parser.await.map_err(|error| Error::Protocol(error.to_string()))?, revision))
     }
 
     /// Reads everything under a prefix of the registry.
@@ -150,8 +212,15 @@ impl Store {
     /// # Errors
     /// See [`Store::get`].
     pub async fn read(&self, prefix: &str) -> Result<Snapshot, Error> {
-        let (mut key, range_end) = prefix_range(&self.outward(prefix));
-        let mut snapshot = Snapshot { revision: Revision(0), entries: Vec::new() };
+        self.read_range(prefix_range(&self.outward(prefix)), Revision(0)).await
+    }
+
+    async fn read_range(
+        &self,
+        (mut key, range_end): (Bytes, Bytes),
+        revision: Revision,
+    ) -> Result<Snapshot, Error> {
+        let mut snapshot = Snapshot { revision, entries: Vec::new() };
         loop {
             let request = RangeRequest {
                 key,
@@ -189,10 +258,10 @@ impl Store {
         Ok(answer.succeeded.then_some(Revision(revision)))
     }
 
-    /// Watches a prefix of the registry for what happens after a revision.
+    /// Watches a prefix of the registry for what happens after a revision, until the connection is lost.
     pub fn watch(&self, prefix: &str, after: Revision) -> Changes {
         let (key, range_end) = prefix_range(&self.outward(prefix));
-        Changes { watch: self.client.watch(key, range_end, after.0 + 1), prefix: self.prefix.clone() }
+        Changes { watch: self.client.watch_once(key, range_end, after.0 + 1), prefix: self.prefix.clone() }
     }
 
     /// Makes a lease that lives for `ttl_s` seconds without a keep-alive.
@@ -220,12 +289,12 @@ impl Store {
         self.client.lease_revoke(LeaseRevokeRequest { id: lease.0 }).await.map(drop)
     }
 
-    fn lookup(&self, place: &Place) -> RequestOp {
+    fn lookup(&self, place: &Place, revision: Revision) -> RequestOp {
         let (key, range_end) = match place {
             Place::Key(key) => (self.outward(&key.to_string()), Bytes::new()),
             Place::Under(prefix) => prefix_range(&self.outward(prefix)),
         };
-        let range = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let range = RangeRequest { key, range_end, revision: revision.0, ..RangeRequest::default() };
         RequestOp { request: Some(request_op::Request::RequestRange(range)) }
     }
 
@@ -268,15 +337,26 @@ impl Store {
 }
 
 impl Changes {
+    /// Requests a delivery without events that tells how far the watch has come.
+    pub fn request_progress(&self) {
+        self.watch.request_progress();
+    }
+
     /// The next delivery. After [`Change::Lost`] there is no other.
     pub async fn next(&mut self) -> Change {
         loop {
             match self.watch.next().await {
-                Some(WatchItem::Events { header, events }) => {
+                Some(WatchItem::Events { events, .. }) => {
+                    // The header's revision may be ahead while the watch catches up.
+                    let revision =
+                        events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
                     let events = events.into_iter().filter_map(|event| self.event(event)).collect();
-                    return Change::Events(Revision(header.revision), events);
+                    return Change::Events(Revision(revision), events);
                 }
-                Some(WatchItem::Begun { .. } | WatchItem::Progress { .. }) => {}
+                Some(WatchItem::Progress { header }) => {
+                    return Change::Events(Revision(header.revision), Vec::new());
+                }
+                Some(WatchItem::Begun { .. }) => {}
                 Some(WatchItem::Compacted { .. }) | None => return Change::Lost,
                 Some(WatchItem::Refused(error)) => {
                     tracing::warn!("the store closed a watch: {error}");
@@ -308,5 +388,5 @@ fn entry(prefix: &str, kv: KeyValue) -> Entry {
 
 fn inward(prefix: &str, key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
-    format!("{PREFIX}{}", text.strip_prefix(prefix).unwrap_or(&text))
+    [PREFIX, text.strip_prefix(prefix).unwrap_or(&text)].concat()
 }

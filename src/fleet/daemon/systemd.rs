@@ -118,6 +118,53 @@ type Row = (
     zvariant::OwnedObjectPath,
 );
 
+/// The operations that the agent needs from systemd.
+pub trait ServiceManager: Send + Sync {
+    /// The longest time for which a change goes unnoticed if its signal is lost.
+    const POLL_INTERVAL: Duration;
+
+    /// Notified when a signal said that some unit changed, and when the connection was lost.
+    fn changed(&self) -> Arc<Notify>;
+
+    /// What systemd says of `names`, in any order. A unit that it does not know
+    /// is reported with the load state `not-found`. No names still ask whether it is there.
+    fn list(&mut self, names: &[&str]) -> impl Future<Output = Result<Vec<UnitStatus>, Error>> + Send;
+
+    /// Makes the unit file at `path` known under its name until the next boot.
+    fn link(&mut self, path: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Makes what the unit's `[Install]` section asks for, until the next boot.
+    fn enable(&mut self, path: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Takes back what [`Self::link`] and [`Self::enable`] made.
+    fn disable(&mut self, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Has systemd read all unit files anew.
+    fn reload(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Queues a start. Whether it succeeds is read back with [`Self::list`].
+    fn start(&mut self, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Queues a stop. Whether the unit has stopped is read back with [`Self::list`].
+    fn stop(&mut self, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Ends at once whatever a unit has left behind.
+    /// It is refused when there is nothing.
+    fn kill(&mut self, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Forgets that a unit failed, so that systemd can let go of it.
+    fn reset_failed(&mut self, name: &str) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// The object paths of the units that have announced a change since the last call.
+    fn take_signaled(&self) -> BTreeSet<String>;
+
+    /// A service's `NRestarts` and `StatusText`.
+    fn restarts_and_status(
+        &mut self,
+        name: &str,
+    ) -> impl Future<Output = Result<(u32, String), Error>> + Send;
+}
+
 /// The manager, connected at the first call and again after a loss.
 pub struct Systemd {
     choose: Box<dyn Fn() -> Bus + Send + Sync>,
@@ -145,99 +192,6 @@ impl Systemd {
     /// The manager at the bus that `choose` names; it is asked again for each connection.
     pub fn new(choose: impl Fn() -> Bus + Send + Sync + 'static) -> Self {
         Self { choose: Box::new(choose), live: None, changed: Arc::new(Notify::new()) }
-    }
-
-    /// Notified when a signal said that some unit changed, and when the connection was lost.
-    pub fn changed(&self) -> Arc<Notify> {
-        Arc::clone(&self.changed)
-    }
-
-    /// What systemd says of `names`, in any order. A unit that it does not know
-    /// is reported with the load state `not-found`. No names still ask whether it is there.
-    ///
-    /// # Errors
-    /// As any call: see [`Error`].
-    pub async fn list(&mut self, names: &[&str]) -> Result<Vec<UnitStatus>, Error> {
-        let rows: Vec<Row> = self.call("ListUnitsByNames", "", &(names,)).await?;
-        let status =
-            |row: Row| UnitStatus { name: row.0, load: row.2, active: row.3, sub: row.4, job: row.8 };
-        Ok(rows.into_iter().map(status).collect())
-    }
-
-    /// Makes the unit file at `path` known under its name until the next boot.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn link(&mut self, path: &str) -> Result<(), Error> {
-        let _: Changes = self.call("LinkUnitFiles", path, &([path].as_slice(), true, true)).await?;
-        Ok(())
-    }
-
-    /// Makes what the unit's `[Install]` section asks for, until the next boot.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn enable(&mut self, path: &str) -> Result<(), Error> {
-        let _: (bool, Changes) = self.call("EnableUnitFiles", path, &([path].as_slice(), true, true)).await?;
-        Ok(())
-    }
-
-    /// Takes back what [`Self::link`] and [`Self::enable`] made.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn disable(&mut self, name: &str) -> Result<(), Error> {
-        let _: Changes = self.call("DisableUnitFiles", name, &([name].as_slice(), true)).await?;
-        Ok(())
-    }
-
-    /// Has systemd read all unit files anew.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn reload(&mut self) -> Result<(), Error> {
-        self.call("Reload", "", &()).await
-    }
-
-    /// Queues a start. Whether it succeeds is read back with [`Self::list`].
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn start(&mut self, name: &str) -> Result<(), Error> {
-        let _: zvariant::OwnedObjectPath = self.call("StartUnit", name, &(name, "replace")).await?;
-        Ok(())
-    }
-
-    /// Queues a stop. Whether the unit has stopped is read back with [`Self::list`].
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn stop(&mut self, name: &str) -> Result<(), Error> {
-        let _: zvariant::OwnedObjectPath = self.call("StopUnit", name, &(name, "replace")).await?;
-        Ok(())
-    }
-
-    /// Ends at once whatever a unit has left behind.
-    ///
-    /// # Errors
-    /// See [`Error`]; it is refused when there is nothing.
-    pub async fn kill(&mut self, name: &str) -> Result<(), Error> {
-        self.call("KillUnit", name, &(name, "all", libc::SIGKILL)).await
-    }
-
-    /// Forgets that a unit failed, so that systemd can let go of it.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn reset_failed(&mut self, name: &str) -> Result<(), Error> {
-        self.call("ResetFailedUnit", name, &(name,)).await
-    }
-
-    /// The object paths of the units that have announced a change since the last call.
-    pub fn take_signaled(&self) -> BTreeSet<String> {
-        let take =
-            |live: &Live| std::mem::take(&mut *live.signaled.lock().unwrap_or_else(PoisonError::into_inner));
-        self.live.as_ref().map(take).unwrap_or_default()
     }
 
     /// A property of a service; `None` if systemd does not have it.
@@ -305,6 +259,69 @@ impl Systemd {
         let answer = (live.bus.clone(), live.connection.clone());
         self.live = Some(live);
         Ok(answer)
+    }
+}
+
+impl ServiceManager for Systemd {
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+    fn changed(&self) -> Arc<Notify> {
+        Arc::clone(&self.changed)
+    }
+
+    async fn list(&mut self, names: &[&str]) -> Result<Vec<UnitStatus>, Error> {
+        let rows: Vec<Row> = self.call("ListUnitsByNames", "", &(names,)).await?;
+        let status =
+            |row: Row| UnitStatus { name: row.0, load: row.2, active: row.3, sub: row.4, job: row.8 };
+        Ok(rows.into_iter().map(status).collect())
+    }
+
+    async fn link(&mut self, path: &str) -> Result<(), Error> {
+        let _: Changes = self.call("LinkUnitFiles", path, &([path].as_slice(), true, true)).await?;
+        Ok(())
+    }
+
+    async fn enable(&mut self, path: &str) -> Result<(), Error> {
+        let _: (bool, Changes) = self.call("EnableUnitFiles", path, &([path].as_slice(), true, true)).await?;
+        Ok(())
+    }
+
+    async fn disable(&mut self, name: &str) -> Result<(), Error> {
+        let _: Changes = self.call("DisableUnitFiles", name, &([name].as_slice(), true)).await?;
+        Ok(())
+    }
+
+    async fn reload(&mut self) -> Result<(), Error> {
+        self.call("Reload", "", &()).await
+    }
+
+    async fn start(&mut self, name: &str) -> Result<(), Error> {
+        let _: zvariant::OwnedObjectPath = self.call("StartUnit", name, &(name, "replace")).await?;
+        Ok(())
+    }
+
+    async fn stop(&mut self, name: &str) -> Result<(), Error> {
+        let _: zvariant::OwnedObjectPath = self.call("StopUnit", name, &(name, "replace")).await?;
+        Ok(())
+    }
+
+    async fn kill(&mut self, name: &str) -> Result<(), Error> {
+        self.call("KillUnit", name, &(name, "all", libc::SIGKILL)).await
+    }
+
+    async fn reset_failed(&mut self, name: &str) -> Result<(), Error> {
+        self.call("ResetFailedUnit", name, &(name,)).await
+    }
+
+    fn take_signaled(&self) -> BTreeSet<String> {
+        let take =
+            |live: &Live| std::mem::take(&mut *live.signaled.lock().unwrap_or_else(PoisonError::into_inner));
+        self.live.as_ref().map(take).unwrap_or_default()
+    }
+
+    async fn restarts_and_status(&mut self, name: &str) -> Result<(u32, String), Error> {
+        let restarts = self.service_property(name, "NRestarts").await?.unwrap_or(0);
+        Ok((restarts, self.service_property(name, "StatusText").await?.unwrap_or_default()))
     }
 }
 

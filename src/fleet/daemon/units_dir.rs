@@ -52,6 +52,14 @@ pub struct OnDisk {
     pub launched: Option<Launched>,
 }
 
+/// The current boot of this machine.
+pub struct Boot {
+    /// Its random ID.
+    pub mark: String,
+    /// Whether this is fleetd's first start in it.
+    pub is_new: bool,
+}
+
 impl UnitsDir {
     /// The directory at `path`, made when it is not there.
     ///
@@ -68,16 +76,16 @@ impl UnitsDir {
     ///
     /// # Errors
     /// [`Error`].
-    pub fn boot(&self) -> Result<String, Error> {
+    pub fn boot(&self) -> Result<Boot, Error> {
         let path = self.path.join(BOOT);
         match fs::read_to_string(&path) {
-            Ok(mark) if !mark.is_empty() => Ok(mark),
+            Ok(mark) if !mark.is_empty() => Ok(Boot { mark, is_new: false }),
             Ok(_) | Err(_) => {
                 let random = Path::new("/proc/sys/kernel/random/uuid");
                 let failed = |source| Error { verb: "read", path: random.to_owned(), source };
                 let mark = fs::read_to_string(random).map_err(failed)?.trim().to_owned();
                 replace(&path, mark.as_bytes())?;
-                Ok(mark)
+                Ok(Boot { mark, is_new: true })
             }
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 /// The longest step without the store: podman's generator and four calls to systemd, 20 s + 4 × 25 s.
 const LONGEST_STEP: Duration = Duration::from_secs(120);
-/// The most requests to the store in one step: reading a registry of 30,000 keys in pages of 1000.
+/// The most requests to the store in one step: reading a registry of 500,000 keys.
 const REQUESTS_PER_STEP: u32 = 30;
 
 tokio::task_local! {
@@ -75,21 +75,6 @@ pub fn progress(pause: Duration) {
     });
 }
 
-/// Runs `task` as a loop of its own within the calling task, whose other loop cannot vouch for it.
-pub async fn nested<F: Future>(name: &'static str, task: F) -> F::Output {
-    /// Ends the supervision when the loop returns or is cancelled.
-    struct Release(Watchdog, &'static str);
-    impl Drop for Release {
-        fn drop(&mut self) {
-            self.0.deadlines().remove(self.1);
-        }
-    }
-    match SUPERVISED.try_with(|(watchdog, _)| Release(watchdog.clone(), name)) {
-        Ok(release) => release.0.supervise(name, task).await,
-        Err(_) => task.await,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,11 +91,5 @@ mod tests {
         assert_eq!(watchdog.overdue(later), Some("agent"));
         watchdog.supervise("agent", async { progress(minute * 10) }).await;
         assert_eq!(watchdog.overdue(later), None);
-        let inner = async {
-            progress(minute);
-            watchdog.overdue(later)
-        };
-        assert_eq!(watchdog.supervise("engine", nested("scheduler", inner)).await, Some("scheduler"));
-        assert_eq!(watchdog.overdue(later), None, "a loop that has ended does not hang");
     }
 }

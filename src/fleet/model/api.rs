@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::engine::{Obstacle, explain};
+use crate::engine::reasons;
+use crate::lookup::{Files, Summary};
 use crate::registry::{DesiredState, Revision, StateRecord};
 use crate::requirements::Requirements;
 use crate::txn::{KnownUnit, Txn, create_unit, replace_unit, restart_unit, revive_unit, set_desired};
@@ -42,6 +43,9 @@ pub struct Unit {
     /// clients pass over it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// Replaces `options` for clients that request it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub summary: Option<Summary>,
 }
 
 /// What systemd says about a unit on one machine.
@@ -250,12 +254,12 @@ impl PageToken {
     }
 
     /// The items of this page, and the token of the next one (empty at the end).
-    pub fn cut<T>(self, all: Vec<T>) -> (Vec<T>, String) {
+    pub fn cut<T: Clone>(self, all: &[T]) -> (Vec<T>, String) {
         let limit = usize::from(self.limit);
         let start = usize::from(self.page - 1) * limit;
         let more = all.len() > start + limit && self.page < u16::MAX;
         let next = Self { limit: self.limit, page: self.page.saturating_add(1) };
-        let items = all.into_iter().skip(start).take(limit).collect();
+        let items = all.iter().skip(start).take(limit).cloned().collect();
         (items, if more { next.encode() } else { String::new() })
     }
 }
@@ -280,27 +284,33 @@ fn base64_decode(text: &str) -> Option<[u8; 4]> {
 }
 
 /// All units, by name.
-pub fn units(cluster: &Cluster) -> Vec<Unit> {
-    let reasons = explain(cluster);
+pub fn units(cluster: &Cluster, files: Files) -> Vec<Unit> {
+    let reasons = reasons(cluster);
     let names = cluster.units().keys();
-    names.filter_map(|name| describe(cluster, name, reasons.get(name))).collect()
+    names.filter_map(|name| describe(cluster, name, reasons.get(name), files)).collect()
 }
 
 /// One unit; `None` when there is none or its record is garbage.
 pub fn unit(cluster: &Cluster, name: &UnitName) -> Option<Unit> {
-    describe(cluster, name, explain(cluster).get(name))
+    describe(cluster, name, reasons(cluster).get(name), Files::Whole)
 }
 
-fn describe(cluster: &Cluster, name: &UnitName, reason: Option<&Obstacle>) -> Option<Unit> {
-    let known = cluster.known_unit(name)?;
-    let asks = cluster.units().get(name)?.requirements.as_ref().ok();
+pub(crate) fn describe(
+    cluster: &Cluster,
+    name: &UnitName,
+    reason: Option<&String>,
+    files: Files,
+) -> Option<Unit> {
+    let unit = cluster.units().get(name)?;
+    let (known, asks) = (unit.known?, unit.requirements.as_ref().ok());
     let is_global = asks.is_some_and(|asks| asks.global);
     // A global unit is on many machines; fleet names none.
     // One that is handed over is where it is to stay.
     let staying = cluster.machines_of(name).find(|machine| !cluster.is_draining(*machine));
     let machine = staying.or_else(|| cluster.machines_of(name).next()).filter(|_| !is_global);
-    let state = machine.and_then(|machine| cluster.states().get(name)?.get(&machine));
-    let everywhere = cluster.states().get(name).into_iter().flat_map(BTreeMap::values);
+    let states = cluster.states().get(name);
+    let state = machine.and_then(|machine| states?.get(&machine));
+    let everywhere = states.into_iter().flat_map(BTreeMap::values);
     let current = match (machine, state) {
         (Some(_), Some(state)) if state.hash == known.record.hash => Some(state.reached),
         (_, _) if is_global => None,
@@ -312,22 +322,29 @@ fn describe(cluster: &Cluster, name: &UnitName, reason: Option<&Obstacle>) -> Op
         }
         false => state.and_then(|state| state.problem.clone()),
     };
-    let file = cluster.unit_file(name);
+    let file = cluster.body(known.record.hash);
     Some(Unit {
         name: name.to_string(),
-        options: file.map(|file| file.as_written()).unwrap_or_default(),
+        summary: file
+            .filter(|_| files == Files::Summarized)
+            .map(|file| Summary::new(file, known.record.hash, is_global)),
+        options: file.filter(|_| files == Files::Whole).map(|file| file.as_written()).unwrap_or_default(),
         desired_state: known.record.desired.to_string(),
         current_state: current.map(|state| state.to_string()).unwrap_or_default(),
         machine_id: machine.map(|machine| machine.to_string()).unwrap_or_default(),
-        reason: reason.map(Obstacle::to_string).or_else(problem).unwrap_or_default(),
+        reason: reason.cloned().or_else(problem).unwrap_or_default(),
     })
 }
 
 /// All states, by unit and machine.
 pub fn unit_states(cluster: &Cluster) -> Vec<UnitState> {
-    let by_unit = cluster.states().iter();
-    let each = by_unit.flat_map(|(name, on)| on.iter().map(move |(machine, state)| (name, machine, state)));
-    each.map(|(name, machine, state)| UnitState {
+    cluster.states().keys().flat_map(|name| states_of(cluster, name)).collect()
+}
+
+/// The states of one unit, by machine.
+pub fn states_of(cluster: &Cluster, name: &UnitName) -> Vec<UnitState> {
+    let each = cluster.states().get(name).into_iter().flatten();
+    each.map(|(machine, state)| UnitState {
         name: name.to_string(),
         hash: state.hash.to_string(),
         machine_id: machine.to_string(),

@@ -4,6 +4,8 @@
 //! value. A record that cannot be read is listed in [`Cluster::garbage`] and
 //! changes nothing: it never makes a unit or a machine disappear.
 
+mod indexes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,8 +14,8 @@ use proa_base::ids::MachineId;
 use serde::de::DeserializeOwned;
 
 use crate::registry::{
-    CordonRecord, Degradation, Entry, Event, Key, LeaderRecord, MachineRecord, MetadataRecord, Revision,
-    ScheduleRecord, StateRecord, UnitRecord,
+    BadKey, CordonRecord, Degradation, Entry, Event, Key, LeaderRecord, MachineRecord, MetadataRecord,
+    PendingRecord, Revision, ScheduleRecord, StateRecord, UnitRecord,
 };
 use crate::requirements::Requirements;
 use crate::service::{catalog::Catalog, volumes::pin_id};
@@ -34,8 +36,8 @@ pub struct Cluster {
     leader: Option<Leader>,
     catalog: Catalog,
     garbage: BTreeMap<String, String>,
-    /// Which units refer to a body, so that its arrival finds them.
-    users: BTreeMap<UnitHash, BTreeSet<UnitName>>,
+    pending: BTreeMap<UnitName, PendingRecord>,
+    indexes: indexes::Indexes,
 }
 
 /// A unit and what is known about it.
@@ -90,21 +92,22 @@ impl Cluster {
 
     /// Takes one change in.
     pub fn apply(&mut self, event: Event) {
-        match event {
-            Event::Put(entry) => match entry.key.parse() {
-                Ok(key) => {
-                    let problem = self.put(key, &entry);
-                    self.note(&entry.key, problem);
-                }
-                Err(error) => self.note(&entry.key, Some(format!("{error}"))),
-            },
-            Event::Delete { key } => {
-                self.note(&key, None);
-                if let Ok(key) = key.parse() {
-                    self.delete(key);
-                }
+        self.apply_parsed(event.key().parse(), &event);
+    }
+
+    /// [`Self::apply`] for a caller that has already parsed the event's key.
+    pub(crate) fn apply_parsed(&mut self, key: Result<Key, BadKey>, event: &Event) {
+        let problem = match (key.clone(), event) {
+            (Ok(key), Event::Put(entry)) => self.put(key, entry),
+            (Err(error), Event::Put(_)) => Some(error.to_string()),
+            (Ok(key), Event::Delete { .. }) => {
+                self.delete(key);
+                None
             }
-        }
+            (Err(_), Event::Delete { .. }) => None,
+        };
+        self.note(event.key(), problem);
+        key.iter().for_each(|key| self.reindex(key));
     }
 
     fn note(&mut self, key: &str, problem: Option<String>) {
@@ -127,7 +130,7 @@ impl Cluster {
                 let (record, problem) = read(entry);
                 let create_revision = entry.create_revision;
                 let placement = Placement { record, create_revision };
-                self.schedule.entry(machine).or_default().insert(name, placement);
+                self.set_placement(machine, name, Some(placement));
                 problem
             }
             Key::Machine(machine) => {
@@ -160,6 +163,11 @@ impl Cluster {
                 }
                 problem
             }
+            Key::Pending(name) => {
+                let (record, problem) = read(entry);
+                self.pending.insert(name, record.unwrap_or_default());
+                problem
+            }
             Key::Catalog(key) => self.catalog.set(key, Some(entry)),
             Key::Leader => {
                 let (record, problem) = read(entry);
@@ -180,7 +188,8 @@ impl Cluster {
                 self.leave_body(&name);
                 self.units.remove(&name);
             }
-            Key::Schedule(machine, name) => remove_inner(&mut self.schedule, &machine, &name),
+            Key::Schedule(machine, name) => self.set_placement(machine, name, None),
+            Key::Pending(name) => drop(self.pending.remove(&name)),
             Key::Machine(machine) => drop(self.machines.remove(&machine)),
             Key::Metadata(machine) => drop(self.metadata.remove(&machine)),
             Key::Cordon(machine) => drop(self.cordons.remove(&machine)),
@@ -195,15 +204,20 @@ impl Cluster {
         let problem = file.as_ref().err().cloned();
         let mod_revision = entry.mod_revision;
         let file = file.map(Arc::new);
+        // Each new instance of a template writes the same body again.
+        let is_news = self.body(hash).is_some() != file.is_ok();
         self.bodies.insert(hash, Body { file, mod_revision });
-        self.refresh_users(hash);
+        if is_news {
+            self.refresh_users(hash);
+        }
         problem
     }
 
     fn put_unit(&mut self, name: UnitName, known: Option<KnownUnit>) {
         self.leave_body(&name);
         if let Some(known) = known {
-            self.users.entry(known.record.hash).or_default().insert(name.clone());
+            self.indexes.users.entry(known.record.hash).or_default().insert(name.clone());
+            self.indexes.unused.remove(&known.record.hash);
         }
         let requirements = self.read_requirements(&name, known);
         self.units.insert(name, Unit { known, requirements });
@@ -212,12 +226,13 @@ impl Cluster {
     fn leave_body(&mut self, name: &UnitName) {
         let known = self.units.get(name).and_then(|unit| unit.known);
         if let Some(known) = known {
-            remove_member(&mut self.users, &known.record.hash, name);
+            remove_member(&mut self.indexes.users, &known.record.hash, name);
+            self.review_body(known.record.hash);
         }
     }
 
     fn refresh_users(&mut self, hash: UnitHash) {
-        for name in self.users.get(&hash).cloned().unwrap_or_default() {
+        for name in self.indexes.users.get(&hash).cloned().unwrap_or_default() {
             let known = self.units.get(&name).and_then(|unit| unit.known);
             let requirements = self.read_requirements(&name, known);
             self.units.insert(name, Unit { known, requirements });
@@ -256,18 +271,6 @@ impl Cluster {
     /// The unit file of this unit.
     pub fn unit_file(&self, name: &UnitName) -> Option<&Arc<UnitFile>> {
         self.body(self.known_unit(name)?.record.hash)
-    }
-
-    /// Bodies that no unit and no machine refers to, each with its revision.
-    pub fn unused_bodies(&self) -> Vec<(UnitHash, Revision)> {
-        let placements = self.schedule.values().flat_map(BTreeMap::values);
-        let scheduled: BTreeSet<UnitHash> =
-            placements.filter_map(|placement| Some(placement.record?.hash)).collect();
-        let bodies = self.bodies.iter();
-        bodies
-            .filter(|(hash, _)| !self.users.contains_key(hash) && !scheduled.contains(hash))
-            .map(|(hash, body)| (*hash, body.mod_revision))
-            .collect()
     }
 
     /// The machines that are alive; `None` for one whose record is garbage.
@@ -320,10 +323,24 @@ impl Cluster {
         &self.schedule
     }
 
-    /// The machines that were told to run this unit.
-    pub fn machines_of<'a>(&'a self, name: &'a UnitName) -> impl Iterator<Item = MachineId> + 'a {
-        let holds = move |(_, units): &(&MachineId, &BTreeMap<UnitName, Placement>)| units.contains_key(name);
-        self.schedule.iter().filter(holds).map(|(machine, _)| *machine)
+    /// The records that the engine has published about units that wait or have no state.
+    pub fn pending(&self) -> &BTreeMap<UnitName, PendingRecord> {
+        &self.pending
+    }
+
+    /// Whether there is an engine that keeps [`Self::pending`] current.
+    pub fn has_pending_records(&self) -> bool {
+        self.leader.as_ref().and_then(|leader| leader.record.as_ref()).is_some_and(|record| record.pending)
+    }
+
+    /// The `[X-Fleet]` section of a unit, if it is readable.
+    pub fn requirements(&self, name: &UnitName) -> Option<&Arc<Requirements>> {
+        self.units.get(name)?.requirements.as_ref().ok()
+    }
+
+    /// The state that one machine reports for a unit.
+    pub fn state(&self, name: &UnitName, machine: MachineId) -> Option<&StateRecord> {
+        self.states.get(name)?.get(&machine)
     }
 
     /// What systemd says about units, by unit and machine.
@@ -373,7 +390,7 @@ fn read_body(hash: UnitHash, entry: &Entry) -> Result<UnitFile, String> {
     Ok(file)
 }
 
-fn remove_inner<K: Ord, L: Ord, V>(map: &mut BTreeMap<K, BTreeMap<L, V>>, outer: &K, inner: &L) {
+pub(crate) fn remove_inner<K: Ord, L: Ord, V>(map: &mut BTreeMap<K, BTreeMap<L, V>>, outer: &K, inner: &L) {
     if let Some(rest) = map.get_mut(outer) {
         rest.remove(inner);
         if rest.is_empty() {
@@ -382,7 +399,7 @@ fn remove_inner<K: Ord, L: Ord, V>(map: &mut BTreeMap<K, BTreeMap<L, V>>, outer:
     }
 }
 
-fn remove_member<K: Ord, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, member: &V) {
+pub(crate) fn remove_member<K: Ord, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, member: &V) {
     if let Some(rest) = map.get_mut(key) {
         rest.remove(member);
         if rest.is_empty() {

@@ -8,7 +8,7 @@ use crate::engine::{Decision, Why};
 use crate::registry::{Key, Revision};
 use crate::service::records::{CatalogKey, VolumeRecord};
 use crate::service::volumes::pin_id;
-use crate::txn::{Guard, MAX_TXN_OPS, Op, Txn, delete, json, put};
+use crate::txn::{Guard, MAX_TXN_OPS, Op, Txn, delete, json, merge, put};
 use crate::unit_name::UnitName;
 
 /// The transactions that carry decisions out, guarded by the term of the engine
@@ -30,13 +30,13 @@ pub fn commit(leader: Revision, decisions: &[(Decision, Why)]) -> Vec<Txn> {
             txns.push(Txn { guards, ops: std::mem::take(batch) });
         }
     };
+    // Apart from the rest: a body that is used again must not hold up placements.
+    let mut bodies = Vec::new();
     for (decision, why) in decisions {
         if let Decision::DropBody { hash, mod_revision } = decision {
             let key = Key::Body(*hash);
             let guard = Guard::ModRevision(key.to_string(), *mod_revision);
-            // Alone: a unit that came to use it must not hold up the others.
-            close(&mut batch, &mut lost, &mut txns);
-            txns.push(Txn { guards: vec![term.clone(), guard], ops: vec![delete(&key)] });
+            bodies.push(Txn { guards: vec![term.clone(), guard], ops: vec![delete(&key)] });
             continue;
         }
         let ops = ops_of(decision);
@@ -48,6 +48,7 @@ pub fn commit(leader: Revision, decisions: &[(Decision, Why)]) -> Vec<Txn> {
         lost.extend(lost_machine(decision, why));
     }
     close(&mut batch, &mut lost, &mut txns);
+    txns.extend(merge(bodies));
     txns
 }
 

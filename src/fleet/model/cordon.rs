@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::disruption::{Disruption, disruption};
-use crate::engine::explain;
+use crate::engine::reasons;
 use crate::handover;
 use crate::registry::CordonRecord;
 use crate::service::volumes::stays_in_drain;
@@ -50,7 +50,7 @@ pub fn cordon(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
 
 fn summary(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     let record = cluster.cordons().get(&machine)?.clone();
-    let stuck = if record.drain { explain(cluster) } else { Default::default() };
+    let stuck = if record.drain { reasons(cluster) } else { Default::default() };
     let units = cluster.schedule().get(&machine).into_iter().flatten();
     let is_global = |name| {
         let asks = cluster.units().get(name).and_then(|unit| unit.requirements.as_ref().ok());

@@ -87,7 +87,7 @@ impl Glob {
 
     /// Whether the whole of `name` matches.
     pub fn matches(&self, name: &str) -> bool {
-        let name: Vec<char> = name.chars().collect();
+        let char_at = |at: usize| name[at..].chars().next();
         let (mut at, mut token) = (0, 0);
         // Where to go on when a later token fails: the last `*` swallows one
         // character more. Earlier ones never need to be revisited.
@@ -99,8 +99,8 @@ impl Glob {
                     token += 1;
                     continue;
                 }
-                Some(one) if name.get(at).is_some_and(|&c| one.takes(c)) => {
-                    at += 1;
+                Some(one) if char_at(at).is_some_and(|c| one.takes(c)) => {
+                    at += char_at(at).map_or(1, char::len_utf8);
                     token += 1;
                     continue;
                 }
@@ -108,9 +108,9 @@ impl Glob {
                 Some(_) | None => {}
             }
             match retry {
-                Some((from, star)) if name.get(from).is_some_and(|&c| c != '/') => {
-                    retry = Some((from + 1, star));
-                    at = from + 1;
+                Some((from, star)) if char_at(from).is_some_and(|c| c != '/') => {
+                    at = from + char_at(from).map_or(1, char::len_utf8);
+                    retry = Some((at, star));
                     token = star + 1;
                 }
                 Some(_) | None => return false,

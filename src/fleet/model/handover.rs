@@ -26,7 +26,7 @@ use crate::unit_name::{UnitName, UnitType};
 /// One unit on its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handover {
-    pair: Pair,
+    pub(crate) pair: Pair,
     /// When it was first seen to be up on the new one, if it still is.
     up_since: Option<Millis>,
     /// Whether the old machine may let go of it.
@@ -46,8 +46,8 @@ pub(crate) struct Pair {
 pub(crate) fn pairs(cluster: &Cluster) -> BTreeMap<&UnitName, Pair> {
     let mut found = BTreeMap::new();
     let is_alive = |machine: &MachineId| cluster.machines().contains_key(machine);
-    let drained = cluster.schedule().iter().filter(|(id, _)| cluster.is_draining(**id) && is_alive(id));
-    for name in drained.flat_map(|(_, units)| units.keys()) {
+    let drained = cluster.cordons().iter().filter(|(id, cordon)| cordon.drain && is_alive(id));
+    for name in drained.flat_map(|(id, _)| cluster.units_on(*id)) {
         if found.contains_key(name) || !takes_part(cluster, name) {
             continue;
         }
@@ -85,11 +85,7 @@ pub(crate) fn keeps_running(cluster: &Cluster, name: &UnitName, from: MachineId)
                 || asks.conflicts.iter().any(|conflict| conflict.is_exactly(name.as_str()))
         });
     let is_alive = cluster.machines().contains_key(&from);
-    is_launched && is_alive && !is_exclusive && may_run(state(cluster, name, from))
-}
-
-fn state<'a>(cluster: &'a Cluster, name: &UnitName, machine: MachineId) -> Option<&'a StateRecord> {
-    cluster.states().get(name)?.get(&machine)
+    is_launched && is_alive && !is_exclusive && may_run(cluster.state(name, from))
 }
 
 /// What has not been reported may well run. What is being started is so wherever it is.
@@ -104,13 +100,13 @@ fn is_active(state: &StateRecord) -> bool {
 /// Where a unit does not come up that is to leave a machine for there.
 pub(crate) fn fails_on(cluster: &Cluster, name: &UnitName, pair: Pair) -> Option<MachineId> {
     let fails = |state: &&StateRecord| state.active == "failed" || state.sub == "auto-restart";
-    state(cluster, name, pair.to).filter(fails).map(|_| pair.to)
+    cluster.state(name, pair.to).filter(fails).map(|_| pair.to)
 }
 
 /// Whether a unit is between two runs where it was, and has failed for good where it is to go.
 fn is_only_hope(cluster: &Cluster, name: &UnitName, pair: Pair) -> bool {
     let is = |machine, wanted: &[&str]| {
-        state(cluster, name, machine).is_some_and(|state| wanted.contains(&state.active.as_str()))
+        cluster.state(name, machine).is_some_and(|state| wanted.contains(&state.active.as_str()))
     };
     is(pair.from, &["activating", "deactivating"]) && is(pair.to, &["failed"])
 }
@@ -142,7 +138,7 @@ pub(crate) fn look(
 
 fn is_up(cluster: &Cluster, name: &UnitName, machine: MachineId) -> bool {
     let hash = cluster.known_unit(name).map(|known| known.record.hash);
-    state(cluster, name, machine).is_some_and(|state| {
+    cluster.state(name, machine).is_some_and(|state| {
         Some(state.hash) == hash && state.reached == DesiredState::Launched && is_active(state)
     })
 }

@@ -9,6 +9,7 @@
 //! | `metadata/<machine>`         | [`MetadataRecord`]        | -              | API        |
 //! | `cordons/<machine>`          | [`CordonRecord`]          | -              | API        |
 //! | `states/<unit>/<machine>`    | [`StateRecord`]           | the machine's  | agent      |
+//! | `pending/<unit>`             | [`PendingRecord`]         | the engine's   | engine     |
 //! | `engine/leader`              | [`LeaderRecord`]          | the engine's   | engine     |
 //!
 //! [`crate::service::records`] lists the other keys.
@@ -169,6 +170,32 @@ pub struct MachineRecord {
     /// Absent in earlier releases, which support neither services nor secrets nor locks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Host>,
+    /// Present for a while after an unplanned reboot. Earlier releases ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
+}
+
+/// The time since a machine came back from an unplanned reboot, by its own clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Recovery {
+    /// The leases of machines that failed together with it may not have expired yet.
+    Early,
+    /// Those leases have expired, but the boot grace period has not.
+    Late,
+}
+
+/// The engine's knowledge about a unit that the unit's own keys do not tell. A unit that runs where it should
+/// has no such record. With it, a query about one unit needs neither the whole schedule nor a plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PendingRecord {
+    /// The IDs of machines that have the unit and report no state for it. Readers check them against the schedule.
+    #[serde(skip_serializing_if = "is_default")]
+    pub machines: Vec<String>,
+    /// The reason why the unit is not where it should be.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
 }
 
 /// The properties of a machine that the placement of replicas depends on.
@@ -282,6 +309,9 @@ pub struct LeaderRecord {
     /// Whether it plans services and honors pins. If not, an engine that does replaces it.
     #[serde(default)]
     pub services: bool,
+    /// Whether it publishes [`PendingRecord`]s.
+    #[serde(default)]
+    pub pending: bool,
 }
 
 /// [`MachineId`] in JSON: its 32 digits.
@@ -315,6 +345,8 @@ pub enum Key {
     Cordon(MachineId),
     /// `states/<unit>/<machine>`.
     State(UnitName, MachineId),
+    /// `pending/<unit>`.
+    Pending(UnitName),
     /// `engine/leader`.
     Leader,
     /// A key of [`crate::service::records`].
@@ -348,6 +380,7 @@ impl fmt::Display for Key {
             Self::Metadata(machine) => write!(f, "{PREFIX}metadata/{machine}"),
             Self::Cordon(machine) => write!(f, "{PREFIX}cordons/{machine}"),
             Self::State(name, machine) => write!(f, "{PREFIX}states/{name}/{machine}"),
+            Self::Pending(name) => write!(f, "{PREFIX}pending/{name}"),
             Self::Leader => write!(f, "{PREFIX}engine/leader"),
             Self::Catalog(key) => write!(f, "{PREFIX}{key}"),
         }
@@ -368,6 +401,7 @@ impl FromStr for Key {
             ["metadata", machine] => Self::Metadata(machine.parse()?),
             ["cordons", machine] => Self::Cordon(machine.parse()?),
             ["states", name, machine] => Self::State(name.parse()?, machine.parse()?),
+            ["pending", name] => Self::Pending(name.parse()?),
             ["engine", "leader"] => Self::Leader,
             parts => Self::Catalog(CatalogKey::parse(parts).ok_or(BadKey::Shape)?),
         })
@@ -423,4 +457,13 @@ pub enum Event {
         /// The key.
         key: String,
     },
+}
+
+impl Event {
+    /// The key that has changed.
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Put(Entry { key, .. }) | Self::Delete { key } => key,
+        }
+    }
 }

@@ -24,7 +24,7 @@ pub const SECTION: &str = "X-Fleet";
 /// ```
 ///
 /// What stands behind a `#` is a remark.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Requirements {
     /// Only this machine.
     pub machine_id: Option<IdStart>,
@@ -97,7 +97,12 @@ impl IdStart {
 
     /// Whether the id of this machine begins so.
     pub fn fits(&self, machine: MachineId) -> bool {
-        machine.to_string().starts_with(&self.0)
+        u128::from_str_radix(&self.0, 16) == Ok(machine.get() >> (128 - 4 * self.0.len()))
+    }
+
+    /// The highest ID with this prefix.
+    pub(crate) fn last(&self) -> Option<MachineId> {
+        format!("{:f<32}", self.0).parse().ok()
     }
 }
 
@@ -152,7 +157,11 @@ impl Requirements {
     /// Malformed values, and combinations that contradict each other. Unknown options
     /// are passed over: see [`unknown_keys`].
     pub fn of(name: &UnitName, file: &UnitFile) -> Result<Self, RequirementError> {
-        let values = |key| values_of(name, file, key);
+        let section: Vec<&UnitOption> = in_section(file).collect();
+        if section.is_empty() {
+            return Ok(Self::default());
+        }
+        let values = |key| values_of(name, &section, key);
         let requirements = Self {
             machine_id: machine_id(values(Key::MachineId))?,
             machine_of: machine_of(values(Key::MachineOf))?,
@@ -219,6 +228,21 @@ impl Requirements {
         self.replaces.iter().any(|glob| glob.matches(other.as_str()))
     }
 
+    /// The patterns of `Conflicts=` and `Replaces=`.
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = &Glob> {
+        self.conflicts.iter().chain(&self.replaces)
+    }
+
+    /// Whether any option refers to other units.
+    pub(crate) fn is_relational(&self) -> bool {
+        !self.machine_of.is_empty() || self.patterns().next().is_some()
+    }
+
+    /// Whether any option refers to `other`.
+    pub(crate) fn refers_to(&self, other: &UnitName) -> bool {
+        self.machine_of.contains(other) || self.patterns().any(|glob| glob.matches(other.as_str()))
+    }
+
     /// The metadata asked for, as a user would write it: `region=eu or us, disk=ssd`.
     pub fn metadata_text(&self) -> String {
         let pair = |(key, values): (&String, &BTreeSet<String>)| {
@@ -269,10 +293,9 @@ fn secret(word: &str) -> Result<(String, Option<SecretId>), BadName> {
     })
 }
 
-fn values_of(name: &UnitName, file: &UnitFile, key: Key) -> Vec<String> {
+fn values_of(name: &UnitName, section: &[&UnitOption], key: Key) -> Vec<String> {
     let spellings = SPELLINGS.iter().filter(|(_, of)| *of == key);
-    let lines =
-        spellings.flat_map(|(spelling, _)| in_section(file).filter(|option| option.name == *spelling));
+    let lines = spellings.flat_map(|(spelling, _)| section.iter().filter(|option| option.name == *spelling));
     let values = lines.flat_map(|option| split_values(&option.value)).filter(|value| !value.is_empty());
     let depends_on_instance =
         |value: &String| ["%n", "%N", "%i"].iter().any(|specifier| value.contains(specifier));

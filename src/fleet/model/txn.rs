@@ -77,6 +77,50 @@ pub(crate) fn delete(key: &Key) -> Op {
     Op::Delete { key: key.to_string() }
 }
 
+impl Op {
+    fn key(&self) -> &str {
+        match self {
+            Self::Put { key, .. } | Self::Delete { key } => key,
+        }
+    }
+}
+
+/// Combines consecutive transactions that do not depend on each other into as few as possible. The parts of a
+/// combined one fail together. The caller limits the size of the values.
+pub fn merge(txns: impl IntoIterator<Item = Txn>) -> Vec<Txn> {
+    let mut merged: Vec<Txn> = Vec::new();
+    for txn in txns {
+        if !merged.last_mut().is_some_and(|last| last.absorb(&txn)) {
+            merged.push(txn);
+        }
+    }
+    merged
+}
+
+impl Txn {
+    /// Adds the guards and operations of another transaction, if they fit. Returns whether they did.
+    pub fn absorb(&mut self, other: &Self) -> bool {
+        let fits = self.ops.len() + other.ops.len() <= MAX_TXN_OPS
+            && self.guards.len() + other.guards.len() <= MAX_TXN_OPS;
+        if !fits {
+            return false;
+        }
+        let mut ops = Vec::new();
+        for op in &other.ops {
+            match self.ops.iter().find(|own| own.key() == op.key()) {
+                Some(own) if own != op => return false,
+                Some(_) => {}
+                None => ops.push(op.clone()),
+            }
+        }
+        let guards: Vec<Guard> =
+            other.guards.iter().filter(|guard| !self.guards.contains(guard)).cloned().collect();
+        self.ops.extend(ops);
+        self.guards.extend(guards);
+        true
+    }
+}
+
 /// Adds a unit that did not exist at the revision `read_at`.
 pub fn create_unit(name: &UnitName, read_at: Revision, file: &UnitFile, desired: DesiredState) -> Txn {
     let before = Launch(u64::try_from(read_at.0).unwrap_or(0));

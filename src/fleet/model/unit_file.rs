@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fmt::Write as _;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -136,6 +135,12 @@ impl UnitFile {
                 let what = format!("{} is outside any section", quoted(line));
                 return Err(bad(place, what, "start with a section such as [Service]"));
             };
+            if !continues(first)
+                && let Some((name, value)) = first.split_once('=')
+            {
+                options.push(option(place, section, name, value)?);
+                continue;
+            }
             let Folded { joined, written } = join_continued(first, &mut lines, continues);
             let Some((name, value)) = joined.split_once('=') else {
                 let what = format!("{} is not an option", quoted(line));
@@ -262,7 +267,7 @@ fn render(options: &[UnitOption]) -> String {
             sections.push((section, format!("[{section}]\n")));
             sections.len() - 1
         });
-        writeln!(sections[at].1, "{name}={value}").expect("a string takes all text");
+        sections[at].1.extend([name, "=", value, "\n"]);
     }
     let texts: Vec<String> = sections.into_iter().map(|(_, text)| text).collect();
     texts.join("\n")
@@ -360,22 +365,23 @@ fn join_continued<'a>(
 
 /// What was `written` over several lines, if that can be written back and then still means `value`.
 fn as_folded(written: &str, value: &str) -> Option<String> {
-    let written = written.trim();
+    let written = Some(written.trim()).filter(|written| written.contains('\n'))?;
     let stored = terminated(written);
     let mut lines = stored.split('\n').enumerate();
     let (_, first) = lines.next()?;
     let again = join_continued(first, &mut lines, ends_in_backslash).joined;
     let comes_back = again.trim() == value && lines.next().is_none() && !ends_in_backslash(&stored);
-    (written.contains('\n') && comes_back).then(|| written.to_owned())
+    comes_back.then(|| written.to_owned())
 }
 
 fn option(place: Place, section: &str, name: &str, value: &str) -> Result<UnitOption, UnitFileError> {
     let (name, value) = (name.trim(), value.trim());
-    if name.is_empty() || name.starts_with(['[', '#', ';']) || name.contains(['=', '\n', '\r', '\0']) {
+    let has_break = |text: &str| text.bytes().any(|byte| matches!(byte, b'\n' | b'\r' | 0));
+    if name.is_empty() || name.starts_with(['[', '#', ';']) || name.contains('=') || has_break(name) {
         let what = format!("{} is not a valid option name", quoted(name));
         return Err(bad(place, what, "options have the form Name=value"));
     }
-    if value.contains(['\n', '\r', '\0']) {
+    if has_break(value) {
         let what = format!("the value of {name} contains a line break or a NUL byte");
         return Err(bad(place, what, "write the value on one line"));
     }
@@ -418,12 +424,8 @@ impl FromStr for UnitHash {
         if text.len() != 40 || !text.bytes().all(is_digit) {
             return Err(BadUnitHash);
         }
-        let mut bytes = [0; 20];
-        for (index, byte) in bytes.iter_mut().enumerate() {
-            let pair = &text[2 * index..2 * index + 2];
-            *byte = u8::from_str_radix(pair, 16).map_err(|_| BadUnitHash)?;
-        }
-        Ok(Self(bytes))
+        let digit = |index: usize| char::from(text.as_bytes()[index]).to_digit(16).unwrap_or(0) as u8;
+        Ok(Self(std::array::from_fn(|index| digit(2 * index) << 4 | digit(2 * index + 1))))
     }
 }
 
@@ -443,7 +445,8 @@ impl From<UnitHash> for String {
 
 impl fmt::Display for UnitHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        let [high @ .., a, b, c, d] = self.0;
+        write!(f, "{:032x}{:08x}", u128::from_be_bytes(high), u32::from_be_bytes([a, b, c, d]))
     }
 }
 

@@ -2,14 +2,12 @@
 
 pub mod json;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use proa_base::text::printable;
 
 use crate::api::{Machine, Unit, UnitState};
-use crate::requirements::Requirements;
-use crate::unit_file::UnitFile;
-use crate::unit_name::UnitName;
 
 /// How a table is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -176,13 +174,14 @@ pub fn list_units(
     style: Style,
 ) -> Result<String, BadFields> {
     let columns = columns::<StateColumn>(fields)?;
+    let legend = legends(machines, style);
     let cell = |state: &UnitState, column: StateColumn| match column {
         StateColumn::Unit => state.name.clone(),
         StateColumn::Load => dash(&state.systemd_load_state),
         StateColumn::Active => dash(&state.systemd_active_state),
         StateColumn::Restarts => state.restarts.to_string(),
         StateColumn::Sub => dash(&state.systemd_sub_state),
-        StateColumn::Machine => machine_legend(&state.machine_id, machines, style),
+        StateColumn::Machine => legend(&state.machine_id),
         StateColumn::Hash if style.is_full => dash(&state.hash),
         StateColumn::Hash => dash(state.hash.get(..7).unwrap_or(&state.hash)),
     };
@@ -200,34 +199,29 @@ pub fn list_unit_files(
     style: Style,
 ) -> Result<String, BadFields> {
     let columns = columns::<FileColumn>(fields)?;
+    let legend = legends(machines, style);
     let cell = |unit: &Unit, column: FileColumn| match column {
         FileColumn::Unit => unit.name.clone(),
-        FileColumn::Global => is_global(unit).to_string(),
+        FileColumn::Global => unit.is_global().to_string(),
         FileColumn::Dstate => dash(&unit.desired_state),
-        FileColumn::State if is_global(unit) => "-".to_owned(),
+        FileColumn::State if unit.is_global() => "-".to_owned(),
         FileColumn::State => dash(&unit.current_state),
-        FileColumn::Target if is_global(unit) => "global".to_owned(),
-        FileColumn::Target => machine_legend(&unit.machine_id, machines, style),
-        FileColumn::Hash => match UnitFile::from_options(&unit.options) {
-            Ok(file) if style.is_full => file.hash().to_string(),
-            Ok(file) => file.hash().short(),
-            Err(_) => "-".to_owned(),
+        FileColumn::Target if unit.is_global() => "global".to_owned(),
+        FileColumn::Target => legend(&unit.machine_id),
+        FileColumn::Hash => match unit.summarize() {
+            Some(summary) if style.is_full => summary.hash.to_string(),
+            Some(summary) => summary.hash.short(),
+            None => "-".to_owned(),
         },
-        FileColumn::Desc => {
-            let file = UnitFile::from_options(&unit.options).ok();
-            dash(file.as_ref().and_then(UnitFile::description).unwrap_or_default())
-        }
+        FileColumn::Desc => dash(&unit.summarize().and_then(|it| it.description).unwrap_or_default()),
     };
     Ok(table(&columns, units, cell, style))
 }
 
-fn is_global(unit: &Unit) -> bool {
-    let asks = || {
-        let name: UnitName = unit.name.parse().ok()?;
-        let file = UnitFile::from_options(&unit.options).ok()?;
-        Requirements::of(&name, &file).ok()
-    };
-    asks().is_some_and(|asks| asks.global)
+/// [`machine_legend`] with an index, for long tables.
+fn legends(machines: &[Machine], style: Style) -> impl Fn(&str) -> String {
+    let by_id: BTreeMap<&str, &[Machine]> = machines.chunks(1).map(|one| (one[0].id.as_str(), one)).collect();
+    move |id| machine_legend(id, by_id.get(id).copied().unwrap_or_default(), style)
 }
 
 fn dash(text: &str) -> String {

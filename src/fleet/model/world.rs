@@ -2,11 +2,12 @@
 //! that can be changed, and the question whether a unit may be on a machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use proa_base::ids::MachineId;
 
 use crate::cluster::Cluster;
+use crate::layout::{Constraints, Layout, Rank};
 use crate::requirements::{IdStart, Requirements};
 use crate::unit_name::UnitName;
 
@@ -25,6 +26,9 @@ pub enum Obstacle {
     /// Nobody is there.
     #[error("the cluster has no machines")]
     NoMachine,
+    /// The boot grace period.
+    #[error("its machine has not returned from a power failure yet; to move it now, run fleetctl drain {0}")]
+    Booting(MachineId),
     /// `Pin=`.
     #[error("it is pinned to its data on machine {}; to start it elsewhere, run fleetctl unpin", .0.short())]
     Pinned(MachineId),
@@ -68,95 +72,77 @@ fn because(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(" ({reason})") }
 }
 
-/// A unit that takes part in scheduling.
-pub(crate) struct Wanted {
-    pub(crate) requirements: Arc<Requirements>,
+/// The way in which a machine is found. Both ways find the same one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Search {
+    /// Tries every machine in order.
+    Exhaustive,
+    /// Skips machines that are known to refuse the unit.
+    Pruned,
+}
+
+/// The arrival of a unit on a usable machine, or its departure.
+pub(crate) struct Movement {
+    pub unit: UnitName,
+    pub asks: Constraints,
+    pub machine: MachineId,
 }
 
 /// The schedule as it would be.
 pub(crate) struct World<'a> {
-    /// Machines that can have units, with their metadata.
-    pub(crate) usable: BTreeMap<MachineId, BTreeMap<String, String>>,
-    /// Units to place.
-    pub(crate) wanted: BTreeMap<&'a UnitName, Wanted>,
-    on: BTreeMap<MachineId, BTreeSet<&'a UnitName>>,
-    at: BTreeMap<&'a UnitName, BTreeSet<MachineId>>,
-    /// Units with `Conflicts=` or `Replaces=`: the only ones that can object to
-    /// a newcomer which itself has neither.
-    wary: BTreeMap<MachineId, BTreeSet<&'a UnitName>>,
-    by_load: BTreeSet<(usize, MachineId)>,
+    pub layout: &'a mut Layout,
+    /// The changes that other units have yet to react to.
+    pub movements: Vec<Movement>,
     cluster: &'a Cluster,
+    search: Search,
+    /// For each set of requirements, the rank up to which all machines refuse it, and their nearest obstacle.
+    /// An arrival only moves a machine back and makes it stricter, so only a departure invalidates this.
+    refused: BTreeMap<&'a Requirements, (Rank, Obstacle)>,
 }
 
 impl<'a> World<'a> {
-    /// The machines and units of a cluster, with nothing placed yet.
-    pub(crate) fn of(cluster: &'a Cluster) -> Self {
-        let alive = cluster.machines().keys();
-        let usable: BTreeMap<_, _> =
-            alive.filter_map(|&machine| Some((machine, cluster.machine_metadata(machine)?))).collect();
-        let wanted = cluster.units().iter().filter_map(|(name, unit)| {
-            let requirements = Arc::clone(unit.requirements.as_ref().ok()?);
-            Some((name, Wanted { requirements }))
-        });
-        Self {
-            by_load: usable.keys().map(|&machine| (0, machine)).collect(),
-            wanted: wanted.collect(),
-            usable,
-            on: BTreeMap::new(),
-            at: BTreeMap::new(),
-            wary: BTreeMap::new(),
-            cluster,
-        }
+    pub(crate) fn new(cluster: &'a Cluster, layout: &'a mut Layout, search: Search) -> Self {
+        Self { layout, movements: Vec::new(), cluster, search, refused: BTreeMap::new() }
     }
 
-    pub(crate) fn place(&mut self, name: &'a UnitName, machine: MachineId) {
-        let before = self.load(machine);
-        if !self.on.entry(machine).or_default().insert(name) {
+    /// Puts a unit on exactly these machines, with its current requirements.
+    pub(crate) fn reset(&mut self, name: &UnitName, machines: &BTreeSet<MachineId>) {
+        for machine in self.machines_of(name) {
+            let known = self.layout.get(name, machine).and_then(Option::as_ref);
+            if !machines.contains(&machine) || known != self.cluster.requirements(name) {
+                self.unplace(name, machine);
+            }
+        }
+        machines.iter().for_each(|machine| self.place(name, *machine));
+    }
+
+    pub(crate) fn place(&mut self, name: &UnitName, machine: MachineId) {
+        if self.layout.get(name, machine).is_some() {
             return;
         }
-        self.at.entry(name).or_default().insert(machine);
-        if self.is_wary(name) {
-            self.wary.entry(machine).or_default().insert(name);
-        }
-        self.reload(machine, before);
-    }
-
-    pub(crate) fn unplace(&mut self, name: &'a UnitName, machine: MachineId) {
-        let before = self.load(machine);
-        let removed = self.on.get_mut(&machine).is_some_and(|units| units.remove(name));
-        if !removed {
-            return;
-        }
-        if let Some(machines) = self.at.get_mut(name) {
-            machines.remove(&machine);
-        }
-        if let Some(units) = self.wary.get_mut(&machine) {
-            units.remove(name);
-        }
-        self.reload(machine, before);
-    }
-
-    fn load(&self, machine: MachineId) -> usize {
-        self.on.get(&machine).map_or(0, BTreeSet::len)
-    }
-
-    fn reload(&mut self, machine: MachineId, before: usize) {
-        if self.by_load.remove(&(before, machine)) {
-            self.by_load.insert((self.load(machine), machine));
+        let asks = self.cluster.requirements(name).cloned();
+        self.layout.insert(name, &asks, machine);
+        if self.layout.usable.contains_key(&machine) {
+            self.movements.push(Movement { unit: name.clone(), asks, machine });
         }
     }
 
-    fn is_wary(&self, name: &UnitName) -> bool {
-        self.requirements(name).is_some_and(|asks| !asks.conflicts.is_empty() || !asks.replaces.is_empty())
+    pub(crate) fn unplace(&mut self, name: &UnitName, machine: MachineId) {
+        let Some(asks) = self.layout.get(name, machine).cloned() else { return };
+        self.layout.remove(name, machine);
+        if self.layout.usable.contains_key(&machine) {
+            self.refused.clear();
+            self.movements.push(Movement { unit: name.clone(), asks, machine });
+        }
     }
 
-    pub(crate) fn requirements(&self, name: &UnitName) -> Option<&Requirements> {
-        Some(&*self.wanted.get(name)?.requirements)
+    pub(crate) fn requirements(&self, name: &UnitName) -> Option<&'a Requirements> {
+        self.cluster.requirements(name).map(AsRef::as_ref)
     }
 
     /// The machines a unit is on.
     pub(crate) fn machines_of(&self, name: &UnitName) -> BTreeSet<MachineId> {
-        self.at.get(name).cloned().unwrap_or_default()
+        self.layout.machines_of(name).collect()
     }
 
     /// The machine to pin a unit to, if it asks for that and has no pin. One that the unit is about to leave
@@ -164,21 +150,22 @@ impl<'a> World<'a> {
     pub(crate) fn new_pin(&self, name: &UnitName) -> Option<MachineId> {
         self.requirements(name).filter(|asks| asks.pin && self.cluster.pin(name).is_none())?;
         let mut machines = self.machines_of(name).into_iter();
-        machines.find(|machine| self.usable.contains_key(machine) && !self.cluster.is_draining(*machine))
-    }
-
-    /// How many units a machine has.
-    pub(crate) fn units_on(&self, machine: MachineId) -> usize {
-        self.load(machine)
+        machines
+            .find(|machine| self.layout.usable.contains_key(machine) && !self.cluster.is_draining(*machine))
     }
 
     /// What speaks against `name` being on `machine`, for as long as it is there.
     pub(crate) fn objection(&self, name: &UnitName, machine: MachineId) -> Option<Obstacle> {
-        let asks = self.requirements(name)?;
-        let Some(metadata) = self.usable.get(&machine) else {
+        self.violation(name, self.requirements(name)?, machine)
+    }
+
+    fn violation(&self, name: &UnitName, asks: &Requirements, machine: MachineId) -> Option<Obstacle> {
+        let Some(usable) = self.layout.usable.get(&machine) else {
             return Some(Obstacle::NoMachine);
         };
-        if let Some(pin) = self.cluster.pin(name).filter(|pin| *pin != machine) {
+        if asks.pin
+            && let Some(pin) = self.cluster.pin(name).filter(|pin| *pin != machine)
+        {
             return Some(Obstacle::Pinned(pin));
         }
         let is_older_release =
@@ -189,60 +176,28 @@ impl<'a> World<'a> {
         if let Some(only) = asks.machine_id.as_ref().filter(|only| !only.fits(machine)) {
             return Some(Obstacle::NotTheMachine(only.clone()));
         }
-        if !asks.metadata_matches(metadata) {
+        if !asks.metadata_matches(&usable.metadata) {
             return Some(Obstacle::Metadata(asks.metadata_text()));
         }
-        let here = self.on.get(&machine);
-        let is_here = |peer: &&UnitName| here.is_some_and(|units| units.contains(*peer));
-        if let Some(peer) = asks.machine_of.iter().find(|peer| !is_here(peer)) {
+        if let Some(peer) = asks.machine_of.iter().find(|peer| self.layout.get(peer, machine).is_none()) {
             return Some(Obstacle::Peer(peer.clone()));
         }
-        let rival = self.others(name, machine, asks.conflicts.is_empty()).find(|other| {
-            let theirs = self.requirements(other);
+        let rival = self.layout.neighbors(name, Some(asks), machine).find(|(other, theirs)| {
             asks.conflicts_with(other) || theirs.is_some_and(|theirs| theirs.conflicts_with(name))
         });
-        rival.map(|rival| Obstacle::Conflict(rival.clone()))
-    }
-
-    /// Who is on `machine` besides `name`; only those that can object, if it has
-    /// no objections of its own.
-    fn others<'s>(
-        &'s self,
-        name: &'s UnitName,
-        machine: MachineId,
-        only_wary: bool,
-    ) -> impl Iterator<Item = &'a UnitName> + 's {
-        let units = if only_wary { &self.wary } else { &self.on };
-        let units = units.get(&machine).into_iter().flatten().copied();
-        units.filter(move |other| *other != name)
-    }
-
-    /// Whether `driver` drives `driven` away from a machine they share. Two units
-    /// that replace each other do neither, and global units are everywhere.
-    fn drives_away(&self, driver: &UnitName, driven: &UnitName) -> bool {
-        let (Some(driver_asks), Some(driven_asks)) = (self.requirements(driver), self.requirements(driven))
-        else {
-            return false;
-        };
-        driver != driven
-            && driver_asks.replaces_unit(driven)
-            && !driven_asks.replaces_unit(driver)
-            && !driven_asks.global
-            && !driver_asks.global
+        rival.map(|(rival, _)| Obstacle::Conflict(rival.clone()))
     }
 
     /// The units that leave `machine` when `name` comes there.
-    pub(crate) fn driven_away_by(&self, name: &'a UnitName, machine: MachineId) -> Vec<&'a UnitName> {
-        let is_harmless = self.requirements(name).is_none_or(|asks| asks.replaces.is_empty());
-        if is_harmless {
+    pub(crate) fn driven_away_by(&self, name: &UnitName, machine: MachineId) -> Vec<UnitName> {
+        let Some(asks) = self.requirements(name).filter(|asks| !asks.replaces.is_empty()) else {
             return Vec::new();
-        }
-        let others = self.others(name, machine, false);
-        others.filter(|other| self.drives_away(name, other)).collect()
-    }
-
-    fn replacer(&self, name: &UnitName, machine: MachineId) -> Option<&'a UnitName> {
-        self.others(name, machine, true).find(|other| self.drives_away(other, name))
+        };
+        let others = self.layout.neighbors(name, Some(asks), machine);
+        others
+            .filter(|other| drives_away((name, Some(asks)), *other))
+            .map(|(other, _)| other.clone())
+            .collect()
     }
 
     /// Why a machine is given nothing new.
@@ -254,27 +209,112 @@ impl<'a> World<'a> {
         Some(Obstacle::Cordoned { machine, reason })
     }
 
+    /// The reason why a machine does not accept a new unit.
+    fn refusal(
+        &self,
+        name: &UnitName,
+        asks: &Requirements,
+        machine: MachineId,
+        peaceful: bool,
+    ) -> Option<Obstacle> {
+        let replaced = || {
+            let by_other = self
+                .layout
+                .neighbors(name, None, machine)
+                .find(|other| drives_away(*other, (name, Some(asks))));
+            let by_this = || self.driven_away_by(name, machine).into_iter().next();
+            by_other
+                .map(|(other, _)| other.clone())
+                .or_else(|| peaceful.then(by_this).flatten())
+                .map(Obstacle::Replaced)
+        };
+        self.violation(name, asks, machine).or_else(replaced).or_else(|| self.unschedulable(machine))
+    }
+
+    /// The usable machines whose IDs have this prefix.
+    fn with_prefix(&self, only: &IdStart) -> Vec<MachineId> {
+        let below = only.last().into_iter().flat_map(|last| self.layout.usable.range(..=last).rev());
+        below.map(|(id, _)| *id).take_while(|id| only.fits(*id)).collect()
+    }
+
+    /// The only machines that can accept a unit, and the nearest obstacle that any other machine can have.
+    fn shortlist(&self, name: &UnitName, asks: &Requirements) -> Option<(BTreeSet<Rank>, Obstacle)> {
+        let (machines, obstacle) = if let Some(pin) = self.cluster.pin(name) {
+            (vec![pin], Obstacle::Pinned(pin))
+        } else if let Some(only) = &asks.machine_id {
+            (self.with_prefix(only), Obstacle::NotTheMachine(only.clone()))
+        } else {
+            let peer = asks.machine_of.first()?;
+            (self.layout.machines_of(peer).collect(), Obstacle::Peer(peer.clone()))
+        };
+        Some((machines.iter().filter_map(|id| Some(self.layout.usable.get(id)?.rank)).collect(), obstacle))
+    }
+
     /// The machine with the fewest units that takes this one; of several the one
-    /// with the lowest id.
+    /// with the lowest id. Flapping machines come last.
     ///
     /// `peaceful`: not where it would drive others away.
-    pub(crate) fn choose(&self, name: &'a UnitName, peaceful: bool) -> Result<MachineId, Obstacle> {
-        let mut nearest = Obstacle::NoMachine;
-        let only = self.requirements(name).and_then(|asks| asks.machine_id.as_ref());
-        if let Some(only) = only.filter(|only| !self.usable.keys().any(|machine| only.fits(*machine))) {
+    pub(crate) fn choose(&mut self, name: &UnitName, peaceful: bool) -> Result<MachineId, Obstacle> {
+        let asks = self.requirements(name).ok_or(Obstacle::NoMachine)?;
+        if let Some(only) = asks.machine_id.as_ref().filter(|only| self.with_prefix(only).is_empty()) {
             return Err(Obstacle::NotTheMachine(only.clone()));
         }
-        for &(_, machine) in &self.by_load {
-            let replaced = || {
-                let by_other = self.replacer(name, machine).cloned();
-                let by_this = || self.driven_away_by(name, machine).first().map(|one| (*one).clone());
-                by_other.or_else(|| peaceful.then(by_this).flatten()).map(Obstacle::Replaced)
-            };
-            match self.objection(name, machine).or_else(replaced).or_else(|| self.unschedulable(machine)) {
-                None => return Ok(machine),
+        let is_pruned = self.search == Search::Pruned;
+        let (shortlist, limit) = self.shortlist(name, asks).filter(|_| is_pruned).unzip();
+        // A unit does not conflict with itself, so its own machine may treat it unlike its siblings.
+        let is_placed = self.layout.machines_of(name).any(|id| self.layout.usable.contains_key(&id));
+        if is_pruned && shortlist.is_none() && !is_placed {
+            return self.resume_search(name, asks, peaceful);
+        }
+        let (shortlist, mut nearest) = (shortlist.unwrap_or_default(), Obstacle::NoMachine);
+        for (index, rank) in shortlist.iter().chain(&self.layout.ranking).enumerate() {
+            if index >= shortlist.len() && limit.as_ref().is_some_and(|limit| nearest >= *limit) {
+                break;
+            }
+            match self.refusal(name, asks, rank.machine, peaceful) {
+                None => return Ok(rank.machine),
                 Some(obstacle) => nearest = nearest.max(obstacle),
             }
         }
         Err(nearest)
     }
+
+    /// Continues after the machines that have refused another unit with the same requirements.
+    fn resume_search(
+        &mut self,
+        name: &UnitName,
+        asks: &'a Requirements,
+        peaceful: bool,
+    ) -> Result<MachineId, Obstacle> {
+        let (start, nearest) = self.refused.get(asks).cloned().unzip();
+        let mut nearest = nearest.unwrap_or(Obstacle::NoMachine);
+        let (mut applies_to_siblings, mut progress) = (true, None);
+        let chosen = self.layout.ranking.range((start.map_or(Unbounded, Excluded), Unbounded)).find(|rank| {
+            let Some(obstacle) = self.refusal(name, asks, rank.machine, peaceful) else { return true };
+            applies_to_siblings &= !matches!(obstacle, Obstacle::Replaced(_))
+                && !matches!(&obstacle, Obstacle::Conflict(rival) if !asks.conflicts_with(rival));
+            if obstacle > nearest {
+                nearest = obstacle;
+            }
+            if applies_to_siblings {
+                progress = Some((**rank, nearest.clone()));
+            }
+            false
+        });
+        self.refused.extend(progress.map(|progress| (asks, progress)));
+        chosen.map(|rank| rank.machine).ok_or(nearest)
+    }
+}
+
+/// Whether `driver` drives `driven` away from a machine they share. Two units
+/// that replace each other do neither, and global units are everywhere.
+fn drives_away(
+    driver: (&UnitName, Option<&Requirements>),
+    driven: (&UnitName, Option<&Requirements>),
+) -> bool {
+    let ((driver, Some(driver_asks)), (driven, Some(driven_asks))) = (driver, driven) else { return false };
+    driver_asks.replaces_unit(driven)
+        && !driven_asks.replaces_unit(driver)
+        && !driven_asks.global
+        && !driver_asks.global
 }

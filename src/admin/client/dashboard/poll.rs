@@ -13,6 +13,8 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause for each machine limits an endpoint to 50 forwarded requests a second.
 const PAUSE_PER_MACHINE: Duration = Duration::from_millis(20);
+/// A view has about 300 bytes for each unit, so this pause limits the traffic to 1.5 MB/s.
+const PAUSE_PER_UNIT: Duration = Duration::from_micros(200);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -50,7 +52,9 @@ async fn follow_view(dashboard: &Dashboard) {
         wait_for_page(dashboard).await;
         let view = dashboard.cluster.any().get::<View>(Route::Cluster, &query).await;
         query = view.as_ref().map(|view| format!("?after={}", view.revision)).unwrap_or_default();
-        let pause = if view.is_ok() { VIEW_INTERVAL } else { STATUS_INTERVAL };
+        let pause = view
+            .as_ref()
+            .map_or(STATUS_INTERVAL, |view| VIEW_INTERVAL.max(PAUSE_PER_UNIT * view.units.len() as u32));
         update(dashboard, |state| {
             (state.error, state.observation.view) = (view.as_ref().err().map(ToString::to_string), view.ok())
         });

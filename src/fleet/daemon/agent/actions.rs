@@ -7,7 +7,7 @@ use proa_fleet_model::{agent::Action, quadlet::is_container, unit_name::UnitName
 use super::{Agent, Error};
 use crate::{schedule::Schedule, systemd, units_dir::OnDisk};
 
-impl Agent {
+impl<M: systemd::ServiceManager> Agent<M> {
     pub(super) async fn act(
         &mut self,
         action: &Action,

@@ -22,7 +22,7 @@ use crate::{
     reporter::States,
     schedule::Schedule,
     secrets::files::SecretFiles,
-    systemd::{Error, Systemd, unit_path},
+    systemd::{Error, ServiceManager, unit_path},
 };
 
 /// The age at which details are read again, although no signal has announced a change.
@@ -82,14 +82,14 @@ impl Support {
     /// Reads the details of the units that may have changed.
     pub async fn refresh(
         &mut self,
-        systemd: &mut Systemd,
+        systemd: &mut impl ServiceManager,
         words: &BTreeMap<UnitName, [String; 3]>,
     ) -> Result<(), Error> {
         let signaled = systemd.take_signaled();
         self.details.retain(|unit, (seen, at, _)| {
             words.get(unit) == Some(seen)
                 && at.elapsed() < REFRESH
-                && !signaled.contains(&unit_path(unit.as_str()))
+                && (signaled.is_empty() || !signaled.contains(&unit_path(unit.as_str())))
         });
         for (unit, words) in words {
             if self.details.contains_key(unit) || words[1] == "inactive" {
@@ -99,9 +99,9 @@ impl Support {
             if unit.unit_type() == UnitType::Timer {
                 detail.last_run = self.last_run(unit);
             } else if unit.unit_type() == UnitType::Service {
-                detail.restarts = systemd.service_property(unit.as_str(), "NRestarts").await?.unwrap_or(0);
-                let status: Option<String> = systemd.service_property(unit.as_str(), "StatusText").await?;
-                detail.status = status.filter(|text| is_known_status(text)).unwrap_or_default();
+                let (restarts, status) = systemd.restarts_and_status(unit.as_str()).await?;
+                detail.restarts = restarts;
+                detail.status = Some(status).filter(|text| is_known_status(text)).unwrap_or_default();
             }
             self.details.insert(unit.clone(), (words.clone(), Instant::now(), detail));
         }

@@ -7,6 +7,7 @@ use proa_base::ids::MachineId;
 use proa_fleet_model::{
     api::{ApiError, MACHINE_API_PORT},
     cluster::Cluster,
+    lookup::failed_on,
     unit_name::UnitName,
 };
 use proa_net::tls::TlsFiles;
@@ -40,8 +41,8 @@ impl Api {
         name: &UnitName,
         is_forwarded: bool,
     ) -> Result<(MachineId, Endpoint), ApiError> {
-        let cluster = self.cluster().await?;
-        let failed_on = super::services::failed_on(&cluster, name);
+        let cluster = self.read_units(std::slice::from_ref(name)).await?;
+        let failed_on = failed_on(&cluster, name);
         if !cluster.units().contains_key(name) && failed_on.is_none() {
             return Err(ApiError::no_such_unit());
         }

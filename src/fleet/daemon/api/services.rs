@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use proa_base::ids::MachineId;
 use proa_fleet_model::{
     api::ApiError,
     cluster::Cluster,
+    lookup::failed_on,
     registry::{PREFIX, Revision},
     service::{
         certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX},
@@ -18,7 +18,7 @@ use proa_fleet_model::{
         status,
         submit::{self, MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Sealed, Submission},
     },
-    unit_name::UnitName,
+    unit_name::{UnitName, with_default_type},
 };
 use serde::de::DeserializeOwned;
 
@@ -35,6 +35,42 @@ use crate::{
 const UNENCRYPTED: &str = "authentication is not enabled on all machines, so environment values, files and secrets \
      are stored unencrypted; set a cluster key with proa-key set";
 
+/// The records that tell where volumes are and which services use them.
+const VOLUMES: [&str; 6] = ["services", "versions", "replicas", "volumes", "machines", "cordons"];
+/// The records that tell which services and plain units use secrets.
+const SECRETS: [&str; 5] = ["services", "versions", "secrets", "bodies", "units"];
+/// The records of all services without their replicas. Ports and routes are unique across them.
+const DEFINITIONS: [&str; 4] = ["services", "versions", "secrets", "volumes"];
+
+/// The part of the registry that a command depends on.
+struct Scope {
+    places: Vec<Place>,
+    units: Vec<UnitName>,
+}
+
+impl Scope {
+    fn of(kinds: &[&str]) -> Self {
+        let places =
+            kinds.iter().map(|kind| Place::all(kind)).chain([Place::Key(CatalogKey::Submissions.into())]);
+        Self { places: places.collect(), units: Vec::new() }
+    }
+
+    fn service(name: &Name) -> Self {
+        Self {
+            places: vec![
+                Place::Key(CatalogKey::Service(name.clone()).into()),
+                Place::all(&format!("versions/{name}")),
+            ],
+            units: Vec::new(),
+        }
+    }
+
+    /// Adds plain units, as far as these are valid names.
+    fn with_units(self, names: impl IntoIterator<Item = String>) -> Self {
+        Self { units: names.into_iter().flat_map(|name| name.parse()).collect(), ..self }
+    }
+}
+
 impl Api {
     pub(super) async fn services(
         &self,
@@ -45,10 +81,16 @@ impl Api {
         let report = match &route {
             ServiceRoute::List(name) => return self.list_services(name.as_ref()).await,
             ServiceRoute::Volumes => {
-                return Ok(json(StatusCode::OK, &status::volumes(&self.cluster().await?)));
+                return Ok(json(
+                    StatusCode::OK,
+                    &status::volumes(&self.read(&VOLUMES.map(Place::all)).await?.cluster),
+                ));
             }
             ServiceRoute::Secrets => {
-                return Ok(json(StatusCode::OK, &status::secrets(&self.cluster().await?)));
+                return Ok(json(
+                    StatusCode::OK,
+                    &status::secrets(&self.read(&SECRETS.map(Place::all)).await?.cluster),
+                ));
             }
             ServiceRoute::Up(name) => {
                 let submission: Submission = read(request, MAX_SUBMISSION_BYTES).await?;
@@ -56,8 +98,9 @@ impl Api {
                 user.change(operation, name.as_str(), self.up(name, &submission)).await
             }
             ServiceRoute::Down(name, volumes) => {
-                let work = self.apply(|it, _| commands::down(it.catalog(), name, *volumes));
                 let deletes = *volumes == commands::Volumes::Delete;
+                let scope = Scope::of(if deletes { &VOLUMES } else { &DEFINITIONS });
+                let work = self.apply(scope, |it, _| commands::down(it.catalog(), name, *volumes));
                 user.change(
                     if deletes { "remove stack and volumes" } else { "remove stack" },
                     name.as_str(),
@@ -66,15 +109,19 @@ impl Api {
                 .await
             }
             ServiceRoute::Scale(name, count) => {
-                let work = self.apply(|it, _| commands::scale(it.catalog(), name, *count));
+                let work =
+                    self.apply(Scope::service(name), |it, _| commands::scale(it.catalog(), name, *count));
                 user.change("scale service", &format!("{name} {count}"), work).await
             }
             ServiceRoute::Rollback(name, to) => {
-                let work = self.apply(|it, _| commands::rollback(it.catalog(), name, *to));
+                let work =
+                    self.apply(Scope::of(&DEFINITIONS), |it, _| commands::rollback(it.catalog(), name, *to));
                 user.change("roll back service", name.as_str(), work).await
             }
             ServiceRoute::Unpin(name, to) => {
-                user.change("unpin", name, self.apply(|it, _| commands::unpin(it, name, *to))).await
+                let unit = name.strip_prefix("unit:").unwrap_or(name);
+                let scope = Scope::of(&VOLUMES).with_units([with_default_type(name), unit.to_owned()]);
+                user.change("unpin", name, self.apply(scope, |it, _| commands::unpin(it, name, *to))).await
             }
             ServiceRoute::SetSecret(name) => {
                 user.change("set secret", name.as_str(), self.set_secret(name, request)).await
@@ -83,7 +130,7 @@ impl Api {
                 user.change(
                     "remove secret",
                     name.as_str(),
-                    self.apply(|it, _| commands::remove_secret(it, name)),
+                    self.apply(Scope::of(&SECRETS), |it, _| commands::remove_secret(it, name)),
                 )
                 .await
             }
@@ -99,9 +146,13 @@ impl Api {
     async fn records_of(&self, name: &str) -> Result<Cluster, ApiError> {
         let own = ["services", "versions", "replicas", "units", "states"]
             .map(|kind| format!("{PREFIX}{kind}/{name}"));
-        let shared = ["secrets", "orders", "machines"].map(|kind| format!("{PREFIX}{kind}/"));
+        let shared = ["secrets", "orders"].map(|kind| format!("{PREFIX}{kind}/"));
         let places: Vec<Place> = own.into_iter().chain(shared).map(Place::Under).collect();
-        Ok(Cluster::from_entries(self.store.read_together(&places).await.map_err(no_store)?.entries))
+        let mut excerpt = self.read(&places).await?;
+        if excerpt.cluster.catalog().versions.values().any(|version| version.spec.global) {
+            self.read_more(&mut excerpt, &[Place::all("machines")]).await?;
+        }
+        Ok(excerpt.cluster)
     }
 
     async fn list_services(&self, name: Option<&Name>) -> Result<Response<Body>, ApiError> {
@@ -111,11 +162,15 @@ impl Api {
     }
 
     /// Decides on the current registry and commits, again if a guard fails.
-    async fn apply(&self, decide: impl Fn(&Cluster, Revision) -> Outcome) -> Result<Report, ApiError> {
+    async fn apply(
+        &self,
+        scope: Scope,
+        decide: impl Fn(&Cluster, Revision) -> Outcome,
+    ) -> Result<Report, ApiError> {
         let mut first_report = None;
         'attempts: for _ in 0..MAX_ATTEMPTS {
-            let snapshot = self.store.read(PREFIX).await.map_err(no_store)?;
-            let (txns, report) = decide(&Cluster::from_entries(snapshot.entries), snapshot.revision)?;
+            let excerpt = self.read_with_units(&scope.places, &scope.units).await?;
+            let (txns, report) = decide(&excerpt.cluster, excerpt.revision)?;
             for txn in &txns {
                 if self.store.commit(txn).await.map_err(no_store)?.is_none() {
                     continue 'attempts;
@@ -137,7 +192,8 @@ impl Api {
             ));
         }
         submit::validate(stack)?;
-        let before = self.records_of(name.as_str()).await?;
+        let own = ["services", "versions"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{name}")));
+        let before = self.read(&own).await?.cluster;
         let mut sealed = BTreeMap::new();
         for (service, definition) in &stack.services {
             let old = before.catalog().target(service).and_then(|version| version.confidential.as_ref());
@@ -148,7 +204,9 @@ impl Api {
             let (txns, report) = submit::submit(cluster.catalog(), read_at, submission, &sealed)?;
             Ok((if options.dry_run { Vec::new() } else { txns }, report))
         };
-        let mut report = self.apply(decide).await?;
+        let scope =
+            Scope::of(&DEFINITIONS).with_units(stack.services.keys().map(|name| format!("{name}.service")));
+        let mut report = self.apply(scope, decide).await?;
         if sealed.values().any(|it| it.id.is_some()) && !self.vault().encrypts().map_err(unavailable)? {
             report.warnings.push(UNENCRYPTED.to_owned());
         }
@@ -200,14 +258,17 @@ impl Api {
         if certificate.as_ref().is_some_and(|it| it.not_after_unix_s < updated_unix_s) {
             return Err(refuse("the certificate has expired".to_owned()));
         }
-        let cluster = self.cluster().await?;
+        let cluster = self.read(&[Place::Key(CatalogKey::Secret(name.clone()).into())]).await?.cluster;
         let old = cluster.catalog().secrets.get(name).map(|secret| &secret.id);
         let mut report = Report::default();
         if self.readable(old).await?.as_ref() != Some(&value) {
             let (id, envelope) = self.vault().seal(&value).await.map_err(unavailable)?;
             let record = SecretRecord { id, updated_unix_s, certificate };
-            report =
-                self.apply(|it, _| Ok(commands::set_secret(it, name, &record, envelope.clone()))).await?;
+            report = self
+                .apply(Scope::of(&DEFINITIONS), |it, _| {
+                    Ok(commands::set_secret(it, name, &record, envelope.clone()))
+                })
+                .await?;
         }
         if !self.vault().encrypts().map_err(unavailable)? {
             report.warnings.push(UNENCRYPTED.to_owned());
@@ -233,13 +294,10 @@ impl Api {
     }
 }
 
-/// The machine of the replica that failed a service's last deployment, if `unit` is that replica.
-pub(super) fn failed_on(cluster: &Cluster, unit: &UnitName) -> Option<MachineId> {
-    let service = cluster.catalog().services.get(&unit.prefix().parse().ok()?)?;
-    service.failure.as_ref()?.replica.as_ref().filter(|(failed, _)| failed == unit)?.1.parse().ok()
-}
-
-async fn read<T: DeserializeOwned>(request: Request<Incoming>, limit_bytes: usize) -> Result<T, ApiError> {
+pub(super) async fn read<T: DeserializeOwned>(
+    request: Request<Incoming>,
+    limit_bytes: usize,
+) -> Result<T, ApiError> {
     is_json(&request)?;
     let body = read_body_up_to(request.into_body(), limit_bytes).await;
     let body = body.map_err(|error| ApiError::new(400, error.to_string()))?;

@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
+use proa_base::ids::MachineId;
 use serde::de::DeserializeOwned;
 
 use super::certificates::Order;
 use super::name::Name;
-use super::records::{CatalogKey, Replica, SecretId, SecretRecord, ServiceRecord, Version, VolumeRecord};
+use super::records::{
+    CatalogKey, Replica, SecretId, SecretRecord, ServiceRecord, Version, VolumeRecord, replica_key,
+};
+use crate::cluster::remove_member;
 use crate::registry::{Entry, Millis, Revision};
 use crate::unit_name::UnitName;
 
@@ -51,6 +55,8 @@ pub struct Catalog {
     pub submissions: Option<Revision>,
     /// Records that cannot be parsed. Nothing that depends on them is changed.
     pub unreadable: BTreeSet<CatalogKey>,
+    /// The keys of `replicas`, by machine.
+    pub replicas_on: BTreeMap<MachineId, BTreeSet<(Name, u32)>>,
 }
 
 impl Catalog {
@@ -59,7 +65,7 @@ impl Catalog {
         let problem = match key.clone() {
             CatalogKey::Service(name) => set(&mut self.services, name, entry),
             CatalogKey::Version(name, number) => set(&mut self.versions, (name, number), entry),
-            CatalogKey::Replica(name, number) => set(&mut self.replicas, (name, number), entry),
+            CatalogKey::Replica(name, number) => self.set_replica((name, number), entry),
             CatalogKey::Volume(id) => set(&mut self.volumes, id, entry),
             CatalogKey::Secret(name) => set(&mut self.secrets, name, entry),
             CatalogKey::Order(name) => set(&mut self.orders, name, entry),
@@ -77,6 +83,17 @@ impl Catalog {
         };
         self.unreadable.remove(&key);
         self.unreadable.extend(problem.as_ref().map(|_| key));
+        problem
+    }
+
+    fn set_replica(&mut self, key: (Name, u32), entry: Option<&Entry>) -> Option<String> {
+        if let Some(old) = self.replicas.get(&key) {
+            remove_member(&mut self.replicas_on, &old.machine, &key);
+        }
+        let problem = set(&mut self.replicas, key.clone(), entry);
+        if let Some(new) = self.replicas.get(&key) {
+            self.replicas_on.entry(new.machine).or_default().insert(key);
+        }
         problem
     }
 
@@ -102,9 +119,7 @@ impl Catalog {
 
     /// The service and the replica that a unit runs.
     pub fn replica(&self, unit: &UnitName) -> Option<(&Name, &Replica)> {
-        let instance = unit.as_str().strip_suffix(".service")?.split_once('@')?.1;
-        let number = instance.parse().ok().filter(|_| !instance.starts_with('0'))?;
-        let ((service, _), replica) = self.replicas.get_key_value(&(unit.prefix().parse().ok()?, number))?;
+        let ((service, _), replica) = self.replicas.get_key_value(&replica_key(unit)?)?;
         Some((service, replica))
     }
 

@@ -1,12 +1,12 @@
 //! The service planner's timers. A new leader starts without them, which only makes it wait longer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proa_base::ids::MachineId;
 
 use super::name::Name;
 use super::observation::{Health, Observation};
-use super::records::{Phase, unit_name};
+use super::records::Phase;
 use crate::cluster::Cluster;
 use crate::registry::Millis;
 
@@ -20,7 +20,7 @@ const MAX_DOUBLINGS: u32 = 6;
 /// The state that one plan passes to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    pub(super) replicas: BTreeMap<(Name, u32), Timers>,
+    pub(super) replicas: BTreeMap<Name, BTreeMap<u32, Timers>>,
     /// The time since which each machine has accepted new units.
     pub(super) schedulable_since: BTreeMap<MachineId, Millis>,
     /// The time when each service's last replacement became ready.
@@ -31,7 +31,8 @@ pub struct Memory {
 /// The recent history of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Timers {
-    stage: (Phase, bool),
+    /// The phase, whether the image is being pulled, and whether the machine is alive.
+    stage: (Phase, bool, bool),
     condition: (Health, u32),
     /// The start of the current phase, or the start or end of an image pull in it.
     pub stage_since: Millis,
@@ -49,20 +50,41 @@ struct Backoff {
 }
 
 impl Memory {
-    /// Updates the timers from the cluster, and forgets what no longer exists.
-    pub(super) fn observe(&mut self, cluster: &Cluster, now: Millis) {
+    /// The services that exist or are remembered.
+    pub(super) fn services(&self, cluster: &Cluster) -> BTreeSet<Name> {
         let catalog = cluster.catalog();
-        self.replicas.retain(|key, _| catalog.replicas.contains_key(key));
-        self.replaced_at.retain(|name, _| catalog.services.contains_key(name));
-        self.backoffs.retain(|(name, version, _), _| catalog.version(name, *version).is_some());
-        for (key, replica) in &catalog.replicas {
-            let seen = Observation::of(cluster, &unit_name(&key.0, key.1), replica.machine);
-            let stage = (replica.phase, seen.health == Health::Pulling);
+        let remembered =
+            self.replicas.keys().chain(self.replaced_at.keys()).chain(self.backoffs.keys().map(|key| &key.0));
+        catalog.services.keys().chain(remembered).cloned().collect()
+    }
+
+    /// Updates a service's timers, and forgets what no longer exists. Returns when a replica becomes stable.
+    pub(super) fn observe(
+        &mut self,
+        cluster: &Cluster,
+        service: &Name,
+        observations: &BTreeMap<u32, Observation>,
+        now: Millis,
+    ) -> Option<Millis> {
+        let catalog = cluster.catalog();
+        self.backoffs
+            .retain(|(name, version, _), _| name != service || catalog.version(name, *version).is_some());
+        if !catalog.services.contains_key(service) {
+            self.replaced_at.remove(service);
+            self.replicas.remove(service);
+            return None;
+        }
+        let all = self.replicas.entry(service.clone()).or_default();
+        all.retain(|number, _| observations.contains_key(number));
+        let mut stable_at = Vec::new();
+        for (number, replica) in catalog.replicas_of(service) {
+            let (seen, is_alive) = (observations[&number], cluster.machines().contains_key(&replica.machine));
+            let stage = (replica.phase, seen.health == Health::Pulling, is_alive);
             let condition = (seen.health, seen.restarts());
             let settled_restarts = if replica.phase < Phase::Running { 0 } else { seen.restarts() };
             let first = Timers { stage, condition, stage_since: now, health_since: now, settled_restarts };
-            let timers = self.replicas.entry(key.clone()).or_insert(first);
-            if timers.stage != stage || !cluster.machines().contains_key(&replica.machine) {
+            let timers = all.entry(number).or_insert(first);
+            if timers.stage != stage || !is_alive {
                 (timers.stage, timers.stage_since) = (stage, now);
             }
             if timers.condition != condition {
@@ -72,12 +94,35 @@ impl Memory {
             // A reboot resets the count.
             if is_stable || (seen.state.is_some() && seen.restarts() < timers.settled_restarts) {
                 timers.settled_restarts = seen.restarts();
+            } else if seen.health.is_ready() && seen.restarts() != timers.settled_restarts {
+                stable_at.push(Millis(timers.health_since.0 + STABLE_MS));
             }
         }
-        let is_open =
-            |id: &&MachineId| !cluster.cordons().contains_key(id) && cluster.degradation(**id).is_none();
-        let since = |id: &MachineId| (*id, self.schedulable_since.get(id).copied().unwrap_or(now));
-        self.schedulable_since = cluster.machines().keys().filter(is_open).map(since).collect();
+        stable_at.into_iter().min()
+    }
+
+    /// Records whether a machine accepts new units.
+    pub(super) fn observe_machine(&mut self, cluster: &Cluster, id: MachineId, now: Millis) {
+        if cluster.machines().contains_key(&id)
+            && !cluster.cordons().contains_key(&id)
+            && cluster.degradation(id).is_none()
+        {
+            self.schedulable_since.entry(id).or_insert(now);
+        } else {
+            self.schedulable_since.remove(&id);
+        }
+    }
+
+    /// The machines that are alive or remembered.
+    pub(super) fn machines(&self, cluster: &Cluster) -> BTreeSet<MachineId> {
+        cluster.machines().keys().chain(self.schedulable_since.keys()).copied().collect()
+    }
+
+    /// Whether a service avoids any machine.
+    pub(super) fn is_backing_off(&self, service: &Name, now: Millis) -> bool {
+        self.backoffs
+            .iter()
+            .any(|(key, it)| key.0 == *service && it.until.0.max(it.since.0 + FIRST_BACKOFF_MS) > now.0)
     }
 
     /// Keeps new replicas of a version off a machine for a while.

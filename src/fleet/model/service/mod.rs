@@ -7,6 +7,7 @@ pub mod container;
 pub mod container_unit;
 mod difference;
 pub mod from_unit;
+pub(crate) mod incremental;
 pub mod login;
 mod memory;
 pub mod name;

@@ -46,6 +46,8 @@ pub struct Observation<'a> {
     pub health: Health,
     /// The state, if it is about the unit's current file.
     pub state: Option<&'a StateRecord>,
+    /// The unit's desired state, if it exists.
+    pub desired: Option<DesiredState>,
 }
 
 impl<'a> Observation<'a> {
@@ -53,9 +55,10 @@ impl<'a> Observation<'a> {
     pub fn of(cluster: &'a Cluster, unit: &UnitName, machine: MachineId) -> Self {
         let record = cluster.known_unit(unit).map(|known| known.record);
         let state = cluster.states().get(unit).and_then(|on| on.get(&machine));
+        let desired = record.map(|record| record.desired);
         match record.zip(state).filter(|(record, state)| record.hash == state.hash) {
-            Some((record, state)) => Self { health: health(&record, state), state: Some(state) },
-            None => Self { health: Health::Pending, state: None },
+            Some((record, state)) => Self { health: health(&record, state), state: Some(state), desired },
+            None => Self { health: Health::Pending, state: None, desired },
         }
     }
 

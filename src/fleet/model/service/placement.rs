@@ -1,6 +1,6 @@
 //! The choice of a machine for a replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proa_base::ids::MachineId;
 
@@ -9,6 +9,7 @@ use super::spec::{Attribute, Constraint, Placement, Resources};
 use crate::cluster::Cluster;
 use crate::glob::Glob;
 use crate::registry::Host;
+use crate::world::Search;
 
 /// The reason why a machine cannot take a replica. Of several, the last variant is the one to report.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -30,11 +31,22 @@ pub(super) enum Unfit {
 /// The machines that can run replicas, with their load including this plan's decisions.
 pub(super) struct Machines<'a> {
     cluster: &'a Cluster,
-    all: BTreeMap<MachineId, Machine<'a>>,
+    index: &'a mut MachineIndex,
+    search: Search,
 }
 
-struct Machine<'a> {
-    host: &'a Host,
+/// The part of [`Machines`] that outlasts a plan.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MachineIndex {
+    all: BTreeMap<MachineId, Machine>,
+    by_load: BTreeSet<(usize, MachineId)>,
+    /// The machines whose entries may differ from the registry.
+    pub stale: BTreeSet<MachineId>,
+}
+
+#[derive(Clone, Debug)]
+struct Machine {
+    host: Host,
     metadata: BTreeMap<String, String>,
     reserved: Resources,
     units: usize,
@@ -58,36 +70,62 @@ pub(super) struct Request<'a> {
     pub avoided: &'a [MachineId],
 }
 
-impl<'a> Machines<'a> {
-    pub fn of(cluster: &'a Cluster) -> Self {
+impl Machine {
+    fn of(cluster: &Cluster, id: MachineId) -> Option<Self> {
         let catalog = cluster.catalog();
-        let all = cluster.machines().iter().filter_map(|(&id, record)| {
-            let host = record.as_ref()?.host.as_ref()?;
-            let scheduled = cluster.schedule().get(&id).into_iter().flat_map(BTreeMap::keys);
-            let units = scheduled.filter(|unit| catalog.replica(unit).is_none()).count();
-            let metadata = cluster.machine_metadata(id)?;
-            Some((id, Machine { host, metadata, reserved: Resources::default(), units }))
-        });
-        let mut machines = Self { cluster, all: all.collect() };
-        for ((service, _), replica) in catalog.replicas.iter().filter(|(_, it)| it.phase != Phase::Completed)
-        {
-            let version = catalog.version(service, replica.version);
-            machines.add(replica.machine, version.map(|it| it.spec.placement.reserve).unwrap_or_default());
+        let host = cluster.machines().get(&id)?.as_ref()?.host.clone()?;
+        let units = cluster.units_on(id).filter(|unit| catalog.replica(unit).is_none()).count();
+        let mut machine =
+            Self { host, metadata: cluster.machine_metadata(id)?, reserved: Resources::default(), units };
+        for key in catalog.replicas_on.get(&id).into_iter().flatten() {
+            let replica = &catalog.replicas[key];
+            if replica.phase != Phase::Completed {
+                machine.add(
+                    catalog
+                        .version(&key.0, replica.version)
+                        .map(|it| it.spec.placement.reserve)
+                        .unwrap_or_default(),
+                );
+            }
         }
-        machines
+        Some(machine)
+    }
+
+    fn add(&mut self, reserve: Resources) {
+        self.reserved.cpu_millis = self.reserved.cpu_millis.saturating_add(reserve.cpu_millis);
+        self.reserved.memory_bytes = self.reserved.memory_bytes.saturating_add(reserve.memory_bytes);
+        self.units += 1;
+    }
+}
+
+impl<'a> Machines<'a> {
+    /// Brings the stale entries of an index up to date.
+    pub fn new(cluster: &'a Cluster, index: &'a mut MachineIndex, search: Search) -> Self {
+        for id in std::mem::take(&mut index.stale) {
+            if let Some(old) = index.all.remove(&id) {
+                index.by_load.remove(&(old.units, id));
+            }
+            if let Some(new) = Machine::of(cluster, id) {
+                index.by_load.insert((new.units, id));
+                index.all.insert(id, new);
+            }
+        }
+        Self { cluster, index, search }
     }
 
     /// Accounts for one more replica.
     pub fn add(&mut self, id: MachineId, reserve: Resources) {
-        if let Some(Machine { reserved, units, .. }) = self.all.get_mut(&id) {
-            reserved.cpu_millis = reserved.cpu_millis.saturating_add(reserve.cpu_millis);
-            reserved.memory_bytes = reserved.memory_bytes.saturating_add(reserve.memory_bytes);
-            *units += 1;
+        let MachineIndex { all, by_load, stale } = &mut *self.index;
+        if let Some(machine) = all.get_mut(&id) {
+            by_load.remove(&(machine.units, id));
+            machine.add(reserve);
+            by_load.insert((machine.units, id));
+            stale.insert(id);
         }
     }
 
     pub fn ids(&self) -> Vec<MachineId> {
-        self.all.keys().copied().collect()
+        self.index.all.keys().copied().collect()
     }
 
     pub fn is_open(&self, id: MachineId) -> bool {
@@ -100,7 +138,7 @@ impl<'a> Machines<'a> {
         id: MachineId,
         constraints: impl IntoIterator<Item = &'c Constraint>,
     ) -> Result<(), Unfit> {
-        let machine = self.all.get(&id).ok_or(Unfit::Unsupported)?;
+        let machine = self.index.all.get(&id).ok_or(Unfit::Unsupported)?;
         let matches = |attribute: &Attribute, value: &String| match attribute {
             Attribute::Id => id.to_string().starts_with(value),
             Attribute::Hostname => machine.host.name.eq_ignore_ascii_case(value),
@@ -115,40 +153,45 @@ impl<'a> Machines<'a> {
         constraints.into_iter().find(is_violated).map_or(Ok(()), |it| Err(Unfit::Constraint(describe(it))))
     }
 
-    /// The number of siblings in each of a machine's failure domains, ending with the machine itself.
+    /// A function from a machine to the number of siblings in each of its failure domains, ending with the
+    /// machine itself.
     pub fn crowding(
         &self,
-        id: MachineId,
         spread: &[String],
         siblings: &BTreeMap<MachineId, u32>,
-    ) -> Vec<u32> {
-        let value =
-            |id: &MachineId, key: &String| self.all.get(id).and_then(|machine| machine.metadata.get(key));
-        let in_domain = |key| {
-            siblings
-                .iter()
-                .filter(|(other, _)| value(other, key) == value(&id, key))
-                .map(|(_, count)| count)
-                .sum()
+    ) -> impl Fn(MachineId) -> Vec<u32> {
+        let domain = move |id: MachineId, level: usize| {
+            (level, self.index.all.get(&id).and_then(|machine| machine.metadata.get(&spread[level])))
         };
-        spread.iter().map(in_domain).chain([siblings.get(&id).copied().unwrap_or(0)]).collect()
+        let mut counts: BTreeMap<_, u32> = BTreeMap::new();
+        for level in 0..spread.len() {
+            siblings.iter().for_each(|(id, count)| *counts.entry(domain(*id, level)).or_default() += count);
+        }
+        move |id| {
+            let domains = (0..spread.len()).map(|level| counts.get(&domain(id, level)));
+            domains.chain([siblings.get(&id)]).map(|count| count.copied().unwrap_or(0)).collect()
+        }
     }
 
     /// The least crowded machine that fits, and of those the one with the fewest units.
     pub fn choose(&self, request: &Request) -> Result<MachineId, Unfit> {
-        let mut nearest = Unfit::Unsupported;
-        let candidates = match request.only {
-            Some(only) => self.all.range(only..=only),
-            None => self.all.range(..),
-        };
-        let fitting = candidates.filter(|(id, machine)| {
-            self.fits(**id, machine, request).map_err(|unfit| nearest = nearest.clone().max(unfit)).is_ok()
-        });
-        let best = fitting.min_by_key(|(id, machine)| {
-            let crowding = self.crowding(**id, &request.placement.spread, request.siblings);
-            (crowding, request.home != Some(**id), machine.units)
-        });
-        best.map(|(id, _)| *id).ok_or(nearest)
+        let crowding = self.crowding(&request.placement.spread, request.siblings);
+        let others = self.index.by_load.iter().map(|(_, id)| *id).take_while(|_| request.only.is_none());
+        let (mut best, mut nearest) = (None, Unfit::Unsupported);
+        for id in request.only.or(request.home).into_iter().chain(others) {
+            let Some(machine) = self.index.all.get(&id) else { continue };
+            if let Err(unfit) = self.fits(id, machine, request) {
+                nearest = nearest.max(unfit);
+                continue;
+            }
+            let score = (crowding(id), request.home != Some(id), machine.units, id);
+            // The candidates come in the order of the other criteria, so none can be better.
+            if self.search == Search::Pruned && score.0.iter().all(|count| *count == 0) {
+                return Ok(id);
+            }
+            best = best.into_iter().chain([score]).min();
+        }
+        best.map(|(.., id)| id).ok_or(nearest)
     }
 
     fn fits(&self, id: MachineId, machine: &Machine, request: &Request) -> Result<(), Unfit> {

@@ -9,15 +9,21 @@
 //!    has confirmed that its predecessor has stopped.
 //! 3. A new version reaches more replicas only after the first ones have stayed healthy.
 
+use std::cell::Cell;
+
 use proa_base::ids::MachineId;
 
 pub use super::memory::Memory;
-use super::placement::Machines;
+use super::name::Name;
+use super::observation::Observation;
+use super::placement::{MachineIndex, Machines};
+use super::records::unit_name;
 use super::rollout::Rollout;
 use super::upkeep;
 use crate::cluster::Cluster;
 use crate::registry::{Key, Millis, Revision};
 use crate::txn::{Guard, Txn};
+use crate::world::Search;
 
 /// One transaction and the log lines that describe it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +39,7 @@ pub struct Step {
 pub struct Plan {
     /// Independent steps.
     pub steps: Vec<Step>,
-    /// The next expiry of a monitoring period or a delay. Longer timers rely on periodic planning.
+    /// The next expiry of a timer. Backoffs rely on periodic planning.
     pub wake_at: Option<Millis>,
 }
 
@@ -44,22 +50,53 @@ pub(super) struct Context<'a> {
     pub memory: &'a mut Memory,
     pub is_lost: &'a dyn Fn(MachineId) -> bool,
     pub now: Millis,
-    wake_at: Option<Millis>,
+    pub inputs: Inputs,
+}
+
+/// The inputs of a service's plan besides its own records and machines.
+#[derive(Default)]
+pub(super) struct Inputs {
+    /// The next expiry of a timer.
+    pub wake_at: Cell<Option<Millis>>,
+    /// It has searched for a machine.
+    pub has_searched: Cell<bool>,
+    /// It is in a brief wait that a change of any unit may end.
+    pub is_polling: Cell<bool>,
 }
 
 impl Context<'_> {
     /// Whether `duration_ms` has passed. If not, requests another plan for that time.
-    pub fn has_elapsed(&mut self, since: Millis, duration_ms: u64) -> bool {
+    pub fn has_elapsed(&self, since: Millis, duration_ms: u64) -> bool {
         let end = Millis(since.0.saturating_add(duration_ms));
         if end > self.now {
-            self.wake_at = Some(self.wake_at.map_or(end, |earlier| earlier.min(end)));
+            self.wake(Some(end));
         }
         end <= self.now
+    }
+
+    fn wake(&self, at: Option<Millis>) {
+        self.inputs.wake_at.set(self.inputs.wake_at.get().into_iter().chain(at).min());
+    }
+
+    /// Updates a service's timers, and plans its next step if it has one.
+    pub fn plan(&mut self, name: &Name) -> Option<Step> {
+        let cluster = self.cluster;
+        let replicas = cluster.catalog().replicas_of(name);
+        let observations = replicas
+            .map(|(number, it)| (number, Observation::of(cluster, &unit_name(name, number), it.machine)))
+            .collect();
+        let stable_at = self.memory.observe(cluster, name, &observations, self.now);
+        self.wake(stable_at);
+        let (name, service) = cluster.catalog().services.get_key_value(name)?;
+        Rollout::new(self, name, service, observations)
+            .map(Rollout::plan)
+            .filter(|step| !step.txn.ops.is_empty())
     }
 }
 
 /// Plans the next step of every service. `term` is the create revision of the leader's record, and
 /// `is_lost` tells whether a machine has been declared dead. Plan again once the steps are visible.
+/// This is the specification of [`crate::planner::Planner::plan_services`].
 pub fn plan(
     cluster: &Cluster,
     memory: &mut Memory,
@@ -67,16 +104,21 @@ pub fn plan(
     term: Revision,
     now: Millis,
 ) -> Plan {
-    memory.observe(cluster, now);
-    let mut context =
-        Context { cluster, machines: Machines::of(cluster), memory, is_lost, now, wake_at: None };
+    let mut index = MachineIndex::default();
+    index.stale = memory.machines(cluster);
+    index.stale.iter().for_each(|id| memory.observe_machine(cluster, *id, now));
+    let (names, machines) =
+        (memory.services(cluster), Machines::new(cluster, &mut index, Search::Exhaustive));
+    let mut context = Context { cluster, machines, memory, is_lost, now, inputs: Inputs::default() };
     let mut steps = upkeep::steps(cluster);
-    for (name, service) in &cluster.catalog().services {
-        steps.extend(Rollout::new(&mut context, name, service).map(Rollout::plan));
-    }
-    steps.retain(|step| !step.txn.ops.is_empty());
+    steps.extend(names.iter().filter_map(|name| context.plan(name)));
+    Plan { steps: guarded(steps, term), wake_at: context.inputs.wake_at.get() }
+}
+
+/// Makes steps fail once another engine has been elected.
+pub(super) fn guarded(mut steps: Vec<Step>, term: Revision) -> Vec<Step> {
     for step in &mut steps {
         step.txn.guards.push(Guard::CreateRevision(Key::Leader.to_string(), term));
     }
-    Plan { steps, wake_at: context.wake_at }
+    steps
 }

@@ -244,6 +244,13 @@ pub fn unit_name(service: &Name, instance: u32) -> UnitName {
     format!("{service}@{instance}.service").parse().expect("a name is valid in a unit name")
 }
 
+/// The service and instance number that a unit would have as a replica: the inverse of [`unit_name`].
+pub fn replica_key(unit: &UnitName) -> Option<(Name, u32)> {
+    let (service, instance) = unit.as_str().strip_suffix(".service")?.split_once('@')?;
+    let number = instance.parse().ok().filter(|_| !instance.starts_with('0'))?;
+    Some((service.parse().ok()?, number))
+}
+
 /// The location of a volume's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -30,6 +30,8 @@ pub(super) struct Rollout<'p, 'a> {
     record: ServiceRecord,
     /// By instance number.
     replicas: BTreeMap<u32, Replica>,
+    /// The conditions of the replicas that existed before this plan.
+    observations: BTreeMap<u32, Observation<'a>>,
     writes: Writes,
 }
 
@@ -39,6 +41,7 @@ impl<'p, 'a> Rollout<'p, 'a> {
         context: &'p mut Context<'a>,
         name: &'a Name,
         stored: &'a Stored<ServiceRecord>,
+        observations: BTreeMap<u32, Observation<'a>>,
     ) -> Option<Self> {
         let catalog = context.cluster.catalog();
         let replicas: BTreeMap<u32, Replica> = catalog.replicas_of(name).map(|(n, it)| (n, *it)).collect();
@@ -51,7 +54,7 @@ impl<'p, 'a> Rollout<'p, 'a> {
                 || (has_volumes && matches!(key, CatalogKey::Volume(_)))
         };
         let (record, writes) = (ServiceRecord { waiting: None, ..stored.record.clone() }, Writes::default());
-        let rollout = Self { context, catalog, name, stored, record, replicas, writes };
+        let rollout = Self { context, catalog, name, stored, record, replicas, observations, writes };
         (!catalog.unreadable.iter().any(is_needed)).then_some(rollout)
     }
 
@@ -98,7 +101,11 @@ impl<'p, 'a> Rollout<'p, 'a> {
     }
 
     fn observe(&self, number: u32) -> Observation<'a> {
-        Observation::of(self.context.cluster, &unit_name(self.name, number), self.replicas[&number].machine)
+        self.observations.get(&number).copied().unwrap_or(Observation {
+            health: Health::Pending,
+            state: None,
+            desired: None,
+        })
     }
 
     fn policy(&self) -> UpdatePolicy {
@@ -129,8 +136,9 @@ impl<'p, 'a> Rollout<'p, 'a> {
         let version = self.record.target;
         let mut new = self.live().into_iter().filter(|number| self.replicas[number].version == version);
         let failed_replica = new.find_map(|number| {
+            let fault = self.fault(number)?;
             let (unit, replica) = (unit_name(self.name, number), self.replicas[&number]);
-            let reason = format!("{unit} {} on machine {}", self.fault(number)?, replica.machine.short());
+            let reason = format!("{unit} {fault} on machine {}", replica.machine.short());
             let wrote_data = replica.phase > Phase::Preparing && volumes::writes(&self.target().spec);
             Some(Failure { version, reason, replica: Some((unit, replica.machine.to_string())), wrote_data })
         });

@@ -18,6 +18,8 @@ use crate::txn::{self, KnownUnit, MAX_TXN_OPS, Op, Txn, delete, json, put, uncha
 use crate::unit_file::{UnitFile, UnitHash};
 use crate::unit_name::UnitName;
 
+const REMOVAL_PREFIX: &str = "fleet-remove-volume-";
+
 pub(super) fn steps(cluster: &Cluster) -> Vec<Step> {
     let deleting = cluster.catalog().volumes.iter().filter(|(_, volume)| volume.deleting);
     let mut steps: Vec<Step> =
@@ -25,15 +27,21 @@ pub(super) fn steps(cluster: &Cluster) -> Vec<Step> {
     steps.extend(restarts(cluster));
     let ops = timers(cluster).into_iter().chain(unused_envelopes(cluster)).take(MAX_TXN_OPS).collect();
     steps.push(Step { txn: Txn { guards: Vec::new(), ops }, events: Vec::new() });
+    steps.retain(|step| !step.txn.ops.is_empty());
     steps
+}
+
+/// Whether [`steps`] depends on a unit's record, placement or state.
+pub(super) fn concerns(cluster: &Cluster, unit: &UnitName) -> bool {
+    unit.as_str().ends_with(".timer")
+        || unit.as_str().starts_with(REMOVAL_PREFIX)
+        || cluster.requirements(unit).is_some_and(|asks| asks.secrets.values().any(Option::is_none))
 }
 
 /// The unit that deletes a volume's data.
 pub(super) fn removal_unit(id: &str) -> UnitName {
     let hash = UnitHash::from_bytes(Sha1::digest(id).into()).to_string();
-    format!("fleet-remove-volume-{}.service", &hash[..16])
-        .parse()
-        .expect("the name has only valid characters")
+    format!("{REMOVAL_PREFIX}{}.service", &hash[..16]).parse().expect("the name has only valid characters")
 }
 
 fn delete_volume(cluster: &Cluster, id: &str, volume: &Stored<VolumeRecord>) -> Option<Step> {

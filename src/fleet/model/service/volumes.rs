@@ -25,6 +25,11 @@ pub fn pin_id(unit: &UnitName) -> String {
     format!("unit:{unit}")
 }
 
+/// The inverse of [`pin_id`].
+pub(crate) fn pinned_unit(id: &str) -> Option<UnitName> {
+    id.strip_prefix("unit:")?.parse().ok()
+}
+
 /// Whether two IDs refer to the same data, or one to a directory within the other.
 pub(super) fn overlap(one: &str, other: &str) -> bool {
     Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
@@ -45,9 +50,10 @@ pub(super) fn users<'a>(catalog: &'a Catalog, volume: &'a str) -> impl Iterator<
     let is_copy = catalog.volumes.get(volume).is_some_and(|record| record.per_machine);
     let volume = volume.rsplit_once('@').filter(|_| is_copy).map_or(volume, |(id, _)| id);
     let using = catalog.services.iter().filter(move |(name, service)| {
-        let numbers = catalog.replicas_of(name).map(|(_, replica)| replica.version).chain([service.target]);
-        let mut versions = numbers.filter_map(|number| catalog.version(name, number));
-        versions.any(|version| uses(&service.stack, &version.spec, volume))
+        let mut versions = catalog.versions_of(name).filter(|(_, it)| uses(&service.stack, &it.spec, volume));
+        versions.any(|(number, _)| {
+            number == service.target || catalog.replicas_of(name).any(|(_, it)| it.version == number)
+        })
     });
     using.map(|(name, _)| name)
 }

@@ -4,9 +4,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{BadFields, Column, FileColumn, MachineColumn, StateColumn, columns, is_global};
+use super::{BadFields, Column, FileColumn, MachineColumn, StateColumn, columns};
 use crate::api::{Machine, Unit, UnitState};
-use crate::unit_file::UnitFile;
 
 /// `list-machines --json`; all columns, unless `fields` names some.
 ///
@@ -44,17 +43,14 @@ pub fn units(states: &[UnitState], fields: Option<&str>) -> Result<Value, BadFie
 /// # Errors
 /// See [`columns`].
 pub fn unit_files(units: &[Unit], fields: Option<&str>) -> Result<Value, BadFields> {
-    objects(units, fields, |unit, column| {
-        let file = || UnitFile::from_options(&unit.options).ok();
-        match column {
-            FileColumn::Unit => text(&unit.name),
-            FileColumn::Global => json!(is_global(unit)),
-            FileColumn::Dstate => text(&unit.desired_state),
-            FileColumn::State => text(&unit.current_state),
-            FileColumn::Target => text(&unit.machine_id),
-            FileColumn::Hash => json!(file().map(|file| file.hash().to_string())),
-            FileColumn::Desc => json!(file().and_then(|file| file.description().map(str::to_owned))),
-        }
+    objects(units, fields, |unit, column| match column {
+        FileColumn::Unit => text(&unit.name),
+        FileColumn::Global => json!(unit.is_global()),
+        FileColumn::Dstate => text(&unit.desired_state),
+        FileColumn::State => text(&unit.current_state),
+        FileColumn::Target => text(&unit.machine_id),
+        FileColumn::Hash => json!(unit.summarize().map(|it| it.hash)),
+        FileColumn::Desc => json!(unit.summarize().and_then(|it| it.description)),
     })
 }
 

@@ -20,7 +20,7 @@ const STOPPED_MS: u64 = 10_000;
 
 impl Rollout<'_, '_> {
     fn timers(&self, number: u32) -> Option<Timers> {
-        self.context.memory.replicas.get(&(self.name.clone(), number)).copied()
+        self.context.memory.replicas.get(self.name)?.get(&number).copied()
     }
 
     /// Deletes the replicas that have stopped, and stops those whose unit somebody has changed.
@@ -29,8 +29,7 @@ impl Rollout<'_, '_> {
             if self.writes.is_full() {
                 return;
             }
-            let known = self.context.cluster.known_unit(&unit_name(self.name, number));
-            if known.map(|known| known.record.desired) != Some(self.desired_state(&replica)) {
+            if self.observe(number).desired != Some(self.desired_state(&replica)) {
                 self.stop(number, "its unit was stopped or destroyed");
             } else if replica.phase == Phase::Stopping && (self.context.is_lost)(replica.machine) {
                 self.writes.guard(Guard::Missing(Key::Machine(replica.machine).to_string()));
@@ -58,7 +57,7 @@ impl Rollout<'_, '_> {
             return None;
         }
         let spec = &self.version(replica.version).spec;
-        let lasted = |since: Millis, limit_ms: u64| self.context.now.0 - since.0 >= limit_ms;
+        let lasted = |since: Millis, limit_ms: u64| self.context.has_elapsed(since, limit_ms);
         let is_new = replica.phase < Phase::Running;
         let is_update = self.record.stable.is_some_and(|stable| replica.version > stable) && !spec.job;
         let restarts = seen.restarts().saturating_sub(timers.settled_restarts);
@@ -94,12 +93,12 @@ impl Rollout<'_, '_> {
             if replica.phase >= Phase::Running || self.writes.is_full() {
                 continue;
             }
-            let is_expendable = replica.phase == Phase::Preparing || self.predecessor(number).is_some();
+            let is_expendable = || replica.phase == Phase::Preparing || self.predecessor(number).is_some();
             let is_superseded =
                 ![Some(self.record.target), self.record.stable].contains(&Some(replica.version));
-            if is_expendable && is_superseded {
+            if is_superseded && is_expendable() {
                 self.stop(number, "its version is no longer wanted");
-            } else if let Some(reason) = self.displacement(&replica).filter(|_| is_expendable) {
+            } else if let Some(reason) = self.displacement(&replica).filter(|_| is_expendable()) {
                 self.stop(number, reason);
             } else if let Some(fault) = self.fault(number) {
                 self.handle_failed_start(number, &fault);
@@ -141,6 +140,7 @@ impl Rollout<'_, '_> {
                 return self.stop(old, &format!("{} replaces it", unit_name(self.name, number)));
             }
             if self.is_obstructed(number) {
+                self.context.inputs.is_polling.set(true);
                 return;
             }
         }
@@ -170,18 +170,21 @@ impl Rollout<'_, '_> {
         };
         // A machine that returns from a partition still runs the replicas that were deleted meanwhile. It
         // reports them together with this replica's preparation.
-        let has_orphan = cluster.states().iter().any(|(unit, on)| {
-            let is_running = |state: &StateRecord| !matches!(state.active.as_str(), "inactive" | "failed");
-            on.get(&replica.machine).is_some_and(is_running)
-                && unit.instance().is_some()
-                && !cluster.units().contains_key(unit)
-        });
+        let has_orphan = || {
+            cluster.states().iter().any(|(unit, on)| {
+                let is_running =
+                    |state: &StateRecord| !matches!(state.active.as_str(), "inactive" | "failed");
+                on.get(&replica.machine).is_some_and(is_running)
+                    && unit.instance().is_some()
+                    && !cluster.units().contains_key(unit)
+            })
+        };
         // A renamed service shares its volumes with the one that is being removed.
         let has_departing_user = spec.volumes.iter().any(|volume| {
             let id = volumes::id(&self.record.stack, volume);
             volumes::users(self.catalog, &id).any(|user| self.catalog.services[user].removing)
         });
-        self.replicas.iter().any(is_rival) || has_orphan || has_departing_user
+        self.replicas.iter().any(is_rival) || has_departing_user || has_orphan()
     }
 
     fn accept_if_ready(&mut self, number: u32) {

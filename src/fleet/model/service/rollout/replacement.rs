@@ -31,10 +31,21 @@ struct Vacancy {
     reason: &'static str,
 }
 
+/// The live replicas of the version that new replicas get, by instance number.
+struct Wave {
+    version: u32,
+    in_flight: BTreeSet<u32>,
+    ready: BTreeSet<u32>,
+}
+
 impl Rollout<'_, '_> {
     /// The newest live replica of each slot.
     fn slots(&self) -> BTreeMap<u32, u32> {
-        self.live().into_iter().map(|number| (self.replicas[&number].slot, number)).collect()
+        self.replicas
+            .iter()
+            .filter(|(_, it)| it.phase != Phase::Stopping)
+            .map(|(number, it)| (it.slot, *number))
+            .collect()
     }
 
     fn count_by_machine(&self, numbers: impl IntoIterator<Item = u32>) -> BTreeMap<MachineId, u32> {
@@ -73,17 +84,37 @@ impl Rollout<'_, '_> {
         if is_complete && vacancies.is_empty() && !self.record.is_deploying() {
             self.rebalance(&slots);
         }
+        let version = if may_roll { Some(self.record.target) } else { self.record.stable };
+        if let Some(version) = version.filter(|_| !vacancies.is_empty()) {
+            self.fill(vacancies, self.wave(version));
+        }
+        is_complete
+    }
+
+    fn fill(&mut self, vacancies: Vec<Vacancy>, mut wave: Wave) {
+        // Vacancies that have no machine of their own fail alike, so one search stands for all of them.
+        let mut refusals: BTreeMap<(u32, Option<u32>), String> = BTreeMap::new();
         for vacancy in vacancies {
             if self.writes.is_full() {
                 break;
             }
-            let Some(version) = self.version_for(vacancy, may_roll) else { continue };
-            match self.place(vacancy, version) {
-                Ok(replica) => self.create(replica, vacancy.reason),
-                Err(reason) => self.record.waiting = Some(Waiting::Placement(reason)),
+            let Some(version) = self.version_for(vacancy, &wave) else { continue };
+            let old = vacancy.old.map(|number| self.replicas[&number]);
+            let is_unbound =
+                vacancy.only.is_none() && old.is_none_or(|old| (self.context.is_lost)(old.machine));
+            let kind = is_unbound.then_some((version, old.map(|old| old.version)));
+            let known = kind.and_then(|kind| refusals.get(&kind)).cloned();
+            match known.map_or_else(|| self.place(vacancy, version), Err) {
+                Ok(replica) => {
+                    self.create(replica, vacancy.reason);
+                    wave.in_flight.extend((version == wave.version).then_some(self.record.last_instance));
+                }
+                Err(reason) => {
+                    refusals.extend(kind.map(|kind| (kind, reason.clone())));
+                    self.record.waiting = Some(Waiting::Placement(reason));
+                }
             }
         }
-        is_complete
     }
 
     /// Stops the slots beyond the replica count. Returns one entry for each missing slot.
@@ -191,32 +222,37 @@ impl Rollout<'_, '_> {
             Workload::Unit(_) => true,
         };
         let is_movable = may_retry && !spec.job && !spec.global && spec.volumes.is_empty();
-        if !is_movable || !self.is_trusted(replica.version) {
+        if !is_movable || self.fault(number).is_none() || !self.is_trusted(replica.version) {
             return None;
         }
-        self.fault(number)?;
         self.context.memory.back_off(self.name, replica.version, replica.machine, self.context.now);
         Some("it keeps failing on its machine")
     }
 
-    /// The version for a vacancy; `None` if it must wait for its turn.
-    fn version_for(&mut self, vacancy: Vacancy, may_roll: bool) -> Option<u32> {
-        let (policy, target, stable) = (self.policy(), self.record.target, self.record.stable);
-        let version = if may_roll { target } else { stable? };
-        let old = vacancy.old.map(|number| self.replicas[&number]);
-        let peers = || {
-            self.replicas.iter().filter(|(number, it)| {
-                it.version == version && it.phase != Phase::Stopping && Some(**number) != vacancy.old
-            })
-        };
+    fn wave(&self, version: u32) -> Wave {
+        let mut wave = Wave { version, in_flight: BTreeSet::new(), ready: BTreeSet::new() };
         // A crash loop of a trusted version must not block drains. Any other failure halts the rollout.
-        let is_written_off = |number| self.is_trusted(version) && self.fault(number).is_some();
-        let in_flight = peers().filter(|(number, it)| {
-            it.phase < Phase::Running && !(self.context.is_lost)(it.machine) && !is_written_off(**number)
-        });
-        let in_flight = in_flight.count();
-        let is_proven = stable.is_none_or(|stable| stable == version)
-            || peers().any(|(_, it)| it.phase >= Phase::Running);
+        let is_written_off = |number| self.fault(number).is_some() && self.is_trusted(version);
+        for (&number, it) in
+            self.replicas.iter().filter(|(_, it)| it.version == version && it.phase != Phase::Stopping)
+        {
+            if it.phase >= Phase::Running {
+                wave.ready.insert(number);
+            } else if !(self.context.is_lost)(it.machine) && !is_written_off(number) {
+                wave.in_flight.insert(number);
+            }
+        }
+        wave
+    }
+
+    /// The version for a vacancy; `None` if it must wait for its turn.
+    fn version_for(&self, vacancy: Vacancy, wave: &Wave) -> Option<u32> {
+        let (policy, version, stable) = (self.policy(), wave.version, self.record.stable);
+        let old = vacancy.old.map(|number| self.replicas[&number]);
+        let others =
+            |set: &BTreeSet<u32>| set.len() - usize::from(vacancy.old.is_some_and(|old| set.contains(&old)));
+        let in_flight = others(&wave.in_flight);
+        let is_proven = stable.is_none_or(|stable| stable == version) || others(&wave.ready) > 0;
         let is_resolving = self.is_unresolved(version) && in_flight > 0;
         let is_turn = !is_resolving && (policy.parallelism == 0 || in_flight < policy.parallelism as usize);
         match old {
@@ -250,6 +286,7 @@ impl Rollout<'_, '_> {
 
     /// Chooses the machine and the order of a replacement. The error is for users.
     fn place(&self, vacancy: Vacancy, version: u32) -> Result<Replica, String> {
+        self.context.inputs.has_searched.set(true);
         let spec = &self.version(version).spec;
         let old = vacancy.old.map(|number| self.replicas[&number]);
         let old_spec = old.map(|old| &self.version(old.version).spec);
@@ -301,9 +338,10 @@ impl Rollout<'_, '_> {
         }
         let (machines, spread) = (&self.context.machines, &spec.placement.spread);
         let mut counts = self.count_by_machine(slots.values().copied());
+        let crowding = machines.crowding(spread, &counts);
         let crowded = slots.iter().map(|(slot, number)| {
             let machine = self.replicas[number].machine;
-            (machines.crowding(machine, spread, &counts), Reverse(*number), *slot, machine)
+            (crowding(machine), Reverse(*number), *slot, machine)
         });
         let Some((_, Reverse(old), slot, from)) = crowded.max().filter(|(crowding, ..)| crowding[0] > 1)
         else {
@@ -312,11 +350,15 @@ impl Rollout<'_, '_> {
         let vacancy =
             Vacancy { slot, old: Some(old), only: None, reason: "the replicas are spread unevenly" };
         let Ok(replica) = self.place(vacancy, self.record.target) else { return };
+        drop(crowding);
         counts.entry(from).and_modify(|count| *count -= 1);
-        let is_better =
-            machines.crowding(replica.machine, spread, &counts) < machines.crowding(from, spread, &counts);
+        let [there, here] = [replica.machine, from].map(machines.crowding(spread, &counts));
+        if there >= here {
+            return;
+        }
+        self.context.inputs.is_polling.set(true);
         let since = self.context.memory.schedulable_since.get(&replica.machine).copied();
-        if is_better && since.is_some_and(|since| self.context.has_elapsed(since, REBALANCE_AFTER_MS)) {
+        if since.is_some_and(|since| self.context.has_elapsed(since, REBALANCE_AFTER_MS)) {
             self.create(replica, vacancy.reason);
         }
     }

@@ -26,11 +26,18 @@ pub(super) struct Writes {
     guards: Vec<Guard>,
     events: Vec<String>,
     rewritten: BTreeSet<u32>,
+    /// The size of all values that were written.
+    size_bytes: usize,
 }
 
 impl Writes {
     pub fn put(&mut self, key: impl Into<Key>, record: &impl Serialize) {
-        self.values.insert(key.into(), Some(json(record)));
+        self.put_bytes(key.into(), json(record));
+    }
+
+    fn put_bytes(&mut self, key: Key, value: Vec<u8>) {
+        self.size_bytes += value.len();
+        self.values.insert(key, Some(value));
     }
 
     pub fn delete(&mut self, key: impl Into<Key>) {
@@ -45,8 +52,7 @@ impl Writes {
 
     /// Whether further decisions must wait for the next plan.
     pub fn is_full(&self) -> bool {
-        self.values.len() >= OPS_BUDGET
-            || self.values.values().flatten().map(Vec::len).sum::<usize>() >= BYTES_BUDGET
+        self.values.len() >= OPS_BUDGET || self.size_bytes >= BYTES_BUDGET
     }
 
     /// Whether this plan changes a replica's unit, which makes its reported state obsolete.
@@ -129,8 +135,9 @@ impl Rollout<'_, '_> {
         let known = self.context.cluster.known_unit(&unit).map(|known| known.record);
         let hash = known.filter(|_| phase > Phase::Running).map(|record| record.hash).unwrap_or_else(|| {
             let file = template::unit(&self.record.stack, self.name, self.version(replica.version), &replica);
-            self.writes.values.insert(Key::Body(file.hash()), Some(file.render().into_bytes()));
-            file.hash()
+            let hash = file.hash();
+            self.writes.put_bytes(Key::Body(hash), file.render().into_bytes());
+            hash
         });
         // Each request has a new number, which the agent's confirmation repeats.
         let stored = self.catalog.replicas.get(&(self.name.clone(), number)).map(|stored| stored.revision);

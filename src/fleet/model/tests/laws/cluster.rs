@@ -120,7 +120,7 @@ proptest! {
         prop_assert_eq!(&store.cluster, &store.read());
         let plan = plan(&store.cluster, &Memory::default(), &Policy::default(), View::Fresh, Millis(0));
         prop_assert!(commit(Revision(1), &plan.decisions).len() <= plan.decisions.len());
-        let _ = proa_fleet_model::api::units(&store.cluster);
+        let _ = proa_fleet_model::api::units(&store.cluster, proa_fleet_model::lookup::Files::Whole);
     }
 
     #[test]

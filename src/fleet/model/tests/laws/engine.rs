@@ -206,7 +206,7 @@ fn what_users_change_reaches_the_machine_that_has_it() {
     assert_eq!(wants(&store.cluster, machine(1))[&name("a")].desired, Loaded);
     // The body of before is collected once the schedule does not use it.
     run(&mut store, leader, &Memory::default(), 0);
-    assert_eq!(store.cluster.unused_bodies(), vec![]);
+    assert_eq!(store.cluster.unused_bodies().next(), None);
 
     let known = store.cluster.known_unit(&name("a")).unwrap();
     assert!(store.commit(&txn::set_desired(&name("a"), known, Inactive).unwrap()));

@@ -3,5 +3,5 @@
 mod disruption;
 mod exhaustive;
 mod scenarios;
-mod simulation;
+pub mod simulation;
 mod submissions;

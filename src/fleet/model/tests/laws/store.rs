@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proa_base::ids::MachineId;
 use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::planner::Planner;
 use proa_fleet_model::registry::{
     CordonRecord, DesiredState, Detail, Entry, Event, Host, Key, LeaderRecord, LeaseId, MachineRecord,
     Millis, Revision, StateRecord,
@@ -17,8 +18,10 @@ use proa_fleet_model::unit_name::UnitName;
 #[derive(Clone, Default)]
 pub struct Store {
     revision: i64,
-    entries: BTreeMap<String, Entry>,
+    pub entries: BTreeMap<String, Entry>,
     pub cluster: Cluster,
+    /// An incremental planner that sees every event.
+    pub planner: Option<Planner>,
 }
 
 impl Store {
@@ -58,12 +61,27 @@ impl Store {
             mod_revision,
         };
         self.entries.insert(key.to_owned(), entry.clone());
-        self.cluster.apply(Event::Put(entry));
+        self.apply(Event::Put(entry));
     }
 
     pub fn delete(&mut self, key: &str) {
         self.entries.remove(key);
-        self.cluster.apply(Event::Delete { key: key.to_owned() });
+        self.apply(Event::Delete { key: key.to_owned() });
+    }
+
+    fn apply(&mut self, event: Event) {
+        match &mut self.planner {
+            Some(planner) => planner.apply(&mut self.cluster, event),
+            None => self.cluster.apply(event),
+        }
+    }
+
+    /// Rewrites a machine's record, if it has one.
+    pub fn edit_machine(&mut self, number: u128, edit: impl FnOnce(&mut MachineRecord)) {
+        if let Some(Some(mut record)) = self.cluster.machines().get(&machine(number)).cloned() {
+            edit(&mut record);
+            self.put(&machine_key(number), &serde_json::to_vec(&record).unwrap());
+        }
     }
 
     /// What a full read gives.
@@ -85,6 +103,7 @@ impl Store {
             version: "1".to_owned(),
             boot: String::new(),
             degraded: None,
+            recovery: None,
             host: Some(Host {
                 name: format!("host{number}"),
                 capacity: Resources { cpu_millis: 2000, memory_bytes: 1 << 30 },
@@ -133,7 +152,12 @@ impl Store {
     }
 
     pub fn elect(&mut self) -> Revision {
-        let record = LeaderRecord { machine: machine(1), version: "1".to_owned(), services: true };
+        let record = LeaderRecord {
+            machine: machine(1),
+            version: "1".to_owned(),
+            services: true,
+            pending: self.planner.is_some(),
+        };
         assert!(self.commit(&txn::campaign(&record, LeaseId(1))));
         self.cluster.leader().unwrap().create_revision
     }

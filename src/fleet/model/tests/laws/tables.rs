@@ -129,7 +129,7 @@ fn pages_are_cut_and_asked_for() {
     let mut token = PageToken::first(100);
     let mut seen = Vec::new();
     for want in [100, 100, 50] {
-        let (items, next) = token.cut(all.clone());
+        let (items, next) = token.cut(&all);
         assert_eq!(items.len(), want);
         seen.extend(items);
         match next.as_str() {
@@ -138,7 +138,7 @@ fn pages_are_cut_and_asked_for() {
         }
     }
     assert_eq!(seen, all);
-    assert_eq!(PageToken::first(100).cut(vec![0; 100]).1, "", "a full page may be the last");
+    assert_eq!(PageToken::first(100).cut(&[0; 100]).1, "", "a full page may be the last");
     // Little-endian 100 and 2.
     assert_eq!(PageToken { limit: 100, page: 2 }.encode(), "ZAACAA==");
     for bad in ["", "ZAACAA", "ZAACAA=", "Z.ACAA==", "ZAAAAA==", "ZQACAA==", "ZAACAAAA", "é==="] {

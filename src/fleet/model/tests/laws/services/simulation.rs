@@ -50,10 +50,10 @@ pub struct Simulation {
     pub faulty: Vec<u128>,
     /// The digest that tags resolve to.
     pub digest: u32,
-    term: Revision,
-    engine: engine::Memory,
-    planner: plan::Memory,
-    now: Millis,
+    pub term: Revision,
+    pub engine: engine::Memory,
+    pub planner: plan::Memory,
+    pub now: Millis,
 }
 
 pub fn named(name: &str) -> Name {
@@ -194,6 +194,7 @@ impl Simulation {
                     process.have.launched = Some(*launched);
                     process.set(ActiveState::Activating, "start");
                 }
+                (Action::Adopt(_, launched), Some(process)) => process.have.launched = Some(*launched),
                 (Action::Reload | Action::ResetFailed(_), _) => {}
                 (other, _) => panic!("unexpected {other:?}"),
             }

@@ -1,0 +1,99 @@
+//! Secondary indexes of a [`Cluster`], so that no frequent query scans all units or machines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proa_base::ids::MachineId;
+
+use super::{Cluster, Placement, remove_inner, remove_member};
+use crate::registry::{Key, Revision};
+use crate::unit_file::UnitHash;
+use crate::unit_name::UnitName;
+
+/// Each index depends only on the current records, not on the order of events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Indexes {
+    /// The units that refer to each body.
+    pub users: BTreeMap<UnitHash, BTreeSet<UnitName>>,
+    /// Bodies without a reference.
+    pub unused: BTreeSet<UnitHash>,
+    /// The number of placements that refer to each body.
+    references: BTreeMap<UnitHash, usize>,
+    machines_of: BTreeMap<UnitName, BTreeSet<MachineId>>,
+    absent: BTreeSet<MachineId>,
+}
+
+impl Cluster {
+    pub(super) fn set_placement(&mut self, machine: MachineId, name: UnitName, new: Option<Placement>) {
+        let old = if let Some(new) = new {
+            self.indexes.machines_of.entry(name.clone()).or_default().insert(machine);
+            self.schedule.entry(machine).or_default().insert(name, new)
+        } else {
+            let old = self.schedule.get(&machine).and_then(|units| units.get(&name)).copied();
+            remove_member(&mut self.indexes.machines_of, &name, &machine);
+            remove_inner(&mut self.schedule, &machine, &name);
+            old
+        };
+        if let Some(record) = new.and_then(|it| it.record) {
+            *self.indexes.references.entry(record.hash).or_default() += 1;
+            self.indexes.unused.remove(&record.hash);
+        }
+        if let Some(record) = old.and_then(|it| it.record) {
+            let rest = self.indexes.references.remove(&record.hash).filter(|count| *count > 1);
+            self.indexes.references.extend(rest.map(|count| (record.hash, count - 1)));
+            self.review_body(record.hash);
+        }
+    }
+
+    pub(super) fn review_body(&mut self, hash: UnitHash) {
+        let Indexes { users, references, unused, .. } = &mut self.indexes;
+        if !users.contains_key(&hash) && !references.contains_key(&hash) && self.bodies.contains_key(&hash) {
+            unused.insert(hash);
+        } else {
+            unused.remove(&hash);
+        }
+    }
+
+    /// Updates the indexes that depend on whether a key exists.
+    pub(super) fn reindex(&mut self, key: &Key) {
+        if let Key::Body(hash) = key {
+            self.review_body(*hash);
+        }
+        if let Key::Machine(id) | Key::Schedule(id, _) = key {
+            if !self.machines.contains_key(id) && self.schedule.contains_key(id) {
+                self.indexes.absent.insert(*id);
+            } else {
+                self.indexes.absent.remove(id);
+            }
+        }
+    }
+
+    /// Bodies that no unit and no machine refers to, each with its revision.
+    pub fn unused_bodies(&self) -> impl Iterator<Item = (UnitHash, Revision)> {
+        self.indexes.unused.iter().map(|hash| (*hash, self.bodies[hash].mod_revision))
+    }
+
+    /// The units whose file has this hash.
+    pub(crate) fn users_of(&self, hash: UnitHash) -> impl Iterator<Item = &UnitName> {
+        self.indexes.users.get(&hash).into_iter().flatten()
+    }
+
+    /// The machines on which a unit is scheduled.
+    pub fn machines_of(&self, name: &UnitName) -> impl Iterator<Item = MachineId> + use<'_> {
+        self.indexes.machines_of.get(name).into_iter().flatten().copied()
+    }
+
+    /// The units that are scheduled on a machine.
+    pub fn units_on(&self, machine: MachineId) -> impl Iterator<Item = &UnitName> {
+        self.schedule.get(&machine).into_iter().flat_map(BTreeMap::keys)
+    }
+
+    /// All units that exist or are still scheduled.
+    pub(crate) fn unit_names(&self) -> BTreeSet<UnitName> {
+        self.units.keys().chain(self.indexes.machines_of.keys()).cloned().collect()
+    }
+
+    /// The machines that have units but no record.
+    pub(crate) fn absent(&self) -> &BTreeSet<MachineId> {
+        &self.indexes.absent
+    }
+}
