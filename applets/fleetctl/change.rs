@@ -1,28 +1,29 @@
 //! Commands that change what is wanted of units, and wait until it is so.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use futures_util::{StreamExt, stream};
 use proa_base::text::printable;
 use proa_fleet_model::{
-    api::{Unit, UnitState},
-    registry::DesiredState,
-    requirements::Requirements,
-    service::unit_usage::warnings,
-    unit_file::UnitFile,
-    unit_name::UnitName,
-    view::{Style, machine_legend},
+    api::Unit, lookup::Files, registry::DesiredState, requirements::Requirements,
+    service::unit_usage::warnings, unit_file::UnitFile, unit_name::UnitName,
 };
-use tokio::time::sleep;
 
-use super::{Error, remote::Remote, units};
+use super::{
+    Error,
+    progress_bar::ProgressBar,
+    remote::Remote,
+    units,
+    wait::{self, Waiter},
+};
 
 /// Between two looks at a unit that is waited for.
 pub const LOOK: Duration = Duration::from_millis(250);
-/// A reason why a unit has no machine is worth telling after this long: the
-/// engine needs a moment to place it.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// A program that cannot even be executed has failed by then.
-const SETTLE: Duration = Duration::from_millis(700);
+/// The store syncs concurrent deletions to disk together.
+const CONCURRENT_DELETIONS: usize = 16;
 
 /// Whether and how long to wait.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,45 @@ struct Step {
     is_global: bool,
 }
 
+/// The cluster's units, as far as a command line refers to them.
+struct Referenced {
+    /// The named units and their templates, with their files.
+    named: BTreeMap<UnitName, Unit>,
+    /// All units, if there is a pattern.
+    all: Vec<Unit>,
+}
+
+impl Referenced {
+    /// Invalid words are left for the caller to report.
+    async fn fetch(remote: &Remote, words: &[String]) -> Result<Self, Error> {
+        if words.is_empty() {
+            return Err(Error::NoUnits);
+        }
+        let (patterns, names): (Vec<_>, Vec<_>) = words.iter().partition(|word| units::is_pattern(word));
+        let names = names.into_iter().flat_map(|word| units::name(word));
+        let names: BTreeSet<UnitName> =
+            names.flat_map(|name| name.template().into_iter().chain([name])).collect();
+        let names = Vec::from_iter(names);
+        let reports = remote.lookup(&names, Files::Whole).await?;
+        let named =
+            names.into_iter().zip(reports).filter_map(|(name, report)| Some((name, report.unit?))).collect();
+        Ok(Self { named, all: if patterns.is_empty() { Vec::new() } else { remote.units().await? } })
+    }
+
+    fn matching(&self, pattern: &str) -> Result<Vec<(UnitName, &Unit)>, Error> {
+        let names = BTreeSet::from_iter(units::matching(pattern, &self.all)?);
+        Ok(self
+            .all
+            .iter()
+            .filter_map(|unit| Some((names.get(&unit.name.parse().ok()?)?.clone(), unit)))
+            .collect())
+    }
+}
+
+fn outcome(errors: Vec<Error>) -> Result<(), Vec<Error>> {
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
 /// `submit`, `load` and `start`: all words are understood before anything is changed.
 pub async fn bring(
     remote: &Remote,
@@ -49,65 +89,67 @@ pub async fn bring(
     desired: DesiredState,
     waiting: Waiting,
 ) -> Result<(), Vec<Error>> {
-    if words.is_empty() {
-        return Err(vec![Error::NoUnits]);
-    }
+    let cluster = Referenced::fetch(remote, words).await.map_err(|error| vec![error])?;
     let mut steps = Vec::new();
     let mut errors = Vec::new();
     for word in words {
-        match understand(remote, word, replace, desired).await {
+        match understand(&cluster, word, replace, desired) {
             Ok(found) => steps.extend(found),
             Err(error) => errors.push(error),
         }
     }
-    if !errors.is_empty() {
-        return Err(errors);
-    }
-    for step in &steps {
-        if let Err(source) = submit(remote, step, desired).await {
-            errors.push(Error::OfUnit { unit: step.name.to_string(), source });
-        }
-    }
-    if !errors.is_empty() {
-        return Err(errors);
-    }
+    outcome(errors)?;
+    let steps = without_repetitions(steps);
+    let requests: Vec<Unit> = steps.iter().filter_map(|step| request(step, desired)).collect();
+    let results = remote.put_all(&requests).await.map_err(|error| vec![error.into()])?;
+    let failures = requests
+        .into_iter()
+        .zip(results)
+        .filter_map(|(unit, result)| Some(Error::OfUnit { unit: unit.name, source: result.err()? }));
+    outcome(failures.collect())?;
     let verb = match desired {
         DesiredState::Launched => "start",
         DesiredState::Loaded => "load",
         DesiredState::Inactive => "submit",
     };
+    let waiters =
+        steps.into_iter().map(|step| Waiter::changed(step.name, step.is_global, (verb, desired), waiting));
+    outcome(wait::all(remote, waiters.collect(), waiting).await)
+}
+
+/// One step for each unit. Of several, the last one with a file counts.
+fn without_repetitions(steps: Vec<Step>) -> Vec<Step> {
+    let (mut unique, mut positions) = (Vec::new(), BTreeMap::new());
     for step in steps {
-        if let Err(error) = settle(remote, &step.name, step.is_global, (verb, desired), waiting).await {
-            errors.push(error);
+        let position = *positions.entry(step.name.clone()).or_insert(unique.len());
+        if position == unique.len() {
+            unique.push(step);
+        } else if step.file.is_some() {
+            unique[position] = step;
         }
     }
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
+    unique
 }
 
 /// What one word stands for, and which files it brings along.
-async fn understand(
-    remote: &Remote,
+fn understand(
+    cluster: &Referenced,
     word: &str,
     replace: bool,
     desired: DesiredState,
 ) -> Result<Vec<Step>, Error> {
     if units::is_pattern(word) {
-        let existing = remote.units().await?;
-        let names = units::matching(word, &existing)?;
-        let templates = |name: &UnitName| desired == DesiredState::Inactive || !name.is_template();
-        let steps: Vec<Step> = names
+        let matching = cluster
+            .matching(word)?
             .into_iter()
-            .filter(templates)
-            .map(|name| {
-                let unit = existing.iter().find(|unit| unit.name == name.as_str());
-                let is_global = unit.and_then(file_of).is_some_and(|file| is_global(&name, &file));
-                Step { name, file: None, is_new: false, is_global }
-            })
+            .filter(|(name, _)| desired == DesiredState::Inactive || !name.is_template());
+        let steps: Vec<Step> = matching
+            .map(|(name, unit)| Step { name, file: None, is_new: false, is_global: unit.is_global() })
             .collect();
         return if steps.is_empty() { Err(Error::NoMatch(word.to_owned())) } else { Ok(steps) };
     }
     let name = units::name(word)?;
-    let existing = remote.unit(name.as_str()).await?;
+    let existing = cluster.named.get(&name);
     let found = units::on_disk(word, &name)?;
     let is_new = existing.is_none();
     let has_own = found.as_ref().is_some_and(|found| !found.is_template);
@@ -115,7 +157,7 @@ async fn understand(
     if !has_own
         && (is_new || replace)
         && let Some(template) = name.template()
-        && let Some(known) = remote.unit(template.as_str()).await?.as_ref().and_then(file_of)
+        && let Some(known) = cluster.named.get(&template).and_then(file_of)
     {
         // An instance is made of the template that the others were made of.
         if file.as_ref().is_some_and(|file| file.hash() != known.hash()) {
@@ -127,7 +169,7 @@ async fn understand(
         }
         file = Some(known);
     }
-    let old = existing.as_ref().and_then(file_of);
+    let old = existing.and_then(file_of);
     let current = file.as_ref().or(old.as_ref());
     let Some(current) = current else {
         return Err(Error::Unknown {
@@ -170,35 +212,33 @@ fn is_global(name: &UnitName, file: &UnitFile) -> bool {
     Requirements::of(name, file).is_ok_and(|asks| asks.global)
 }
 
-async fn submit(remote: &Remote, step: &Step, desired: DesiredState) -> Result<(), super::remote::Error> {
-    let name = step.name.as_str();
+fn request(step: &Step, desired: DesiredState) -> Option<Unit> {
     // `submit` never changes what is wanted of a unit that exists.
     let wanted = (desired != DesiredState::Inactive || step.is_new).then_some(desired);
-    match (&step.file, wanted) {
-        (Some(file), wanted) => remote.put_file(name, file, wanted).await,
-        (None, Some(desired)) => remote.put_state(name, desired).await,
-        (None, None) => Ok(()),
-    }
+    (step.file.is_some() || wanted.is_some()).then(|| Unit {
+        name: step.name.to_string(),
+        options: step.file.as_ref().map(UnitFile::as_written).unwrap_or_default(),
+        desired_state: wanted.map(|state| state.to_string()).unwrap_or_default(),
+        ..Unit::default()
+    })
 }
 
 /// `restart`.
 pub async fn restart(remote: &Remote, words: &[String], waiting: Waiting) -> Result<(), Vec<Error>> {
     let found = existing(remote, words).await.map_err(|error| vec![error])?;
-    let mut errors: Vec<Error> =
-        found.missing.iter().map(|name| Error::Unknown { unit: name.to_string(), hint: "" }).collect();
-    for unit in found.units {
-        let Ok(name) = unit.name.parse::<UnitName>() else { continue };
-        let is_global = file_of(&unit).is_some_and(|file| is_global(&name, &file));
-        let asked = remote.restart(name.as_str()).await;
-        let asked = asked.map_err(|source| Error::OfUnit { unit: unit.name, source });
-        // One after the other: a service of several units stays up.
-        let done = match asked {
-            Ok(()) => settle(remote, &name, is_global, ("restart", DesiredState::Launched), waiting).await,
-            Err(error) => Err(error),
-        };
-        errors.extend(done.err());
+    let mut errors = found.unknown();
+    // One after the other: a service of several units stays up.
+    for (name, unit) in found.units {
+        match remote.restart(name.as_str()).await {
+            Ok(()) => {
+                let waiter =
+                    Waiter::changed(name, unit.is_global(), ("restart", DesiredState::Launched), waiting);
+                errors.extend(wait::all(remote, vec![waiter], waiting).await);
+            }
+            Err(source) => errors.push(Error::OfUnit { unit: unit.name, source }),
+        }
     }
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
+    outcome(errors)
 }
 
 /// `stop` and `unload`.
@@ -209,236 +249,87 @@ pub async fn lower(
     waiting: Waiting,
 ) -> Result<(), Vec<Error>> {
     let found = existing(remote, words).await.map_err(|error| vec![error])?;
-    let mut errors: Vec<Error> = Vec::new();
-    for name in &found.missing {
-        errors.push(Error::Unknown { unit: name.to_string(), hint: "" });
-    }
-    let mut changed = Vec::new();
-    for unit in found.units {
-        let Ok(name) = unit.name.parse::<UnitName>() else { continue };
+    let verb = if desired == DesiredState::Loaded { "stop" } else { "unload" };
+    let (mut errors, mut requests, mut waiters) = (found.unknown(), Vec::new(), Vec::new());
+    for (name, unit) in found.units {
         // To stop is to go down to `loaded`: for a unit on no machine it would be up.
         if desired == DesiredState::Loaded && unit.desired_state == DesiredState::Inactive.as_str() {
             errors.push(Error::CannotStop { unit: unit.name });
             continue;
         }
-        let is_global = file_of(&unit).is_some_and(|file| is_global(&name, &file));
+        let is_global = unit.is_global();
         // One that waits for a machine would wait on, to be loaded there.
         let is_waiting = unit.machine_id.is_empty() && !is_global;
         let desired = if is_waiting { DesiredState::Inactive } else { desired };
-        match remote.put_state(name.as_str(), desired).await {
-            Ok(()) => changed.push((name, is_global, desired)),
-            Err(source) => errors.push(Error::OfUnit { unit: name.to_string(), source }),
+        requests.push(Unit { name: unit.name, desired_state: desired.to_string(), ..Unit::default() });
+        waiters.push(Waiter::changed(name, is_global, (verb, desired), waiting));
+    }
+    let results = remote.put_all(&requests).await.map_err(|error| vec![error.into()])?;
+    let mut changed = Vec::new();
+    for ((unit, waiter), result) in requests.into_iter().zip(waiters).zip(results) {
+        match result {
+            Ok(()) => changed.push(waiter),
+            Err(source) => errors.push(Error::OfUnit { unit: unit.name, source }),
         }
     }
-    let verb = if desired == DesiredState::Loaded { "stop" } else { "unload" };
-    for (name, is_global, desired) in changed {
-        if let Err(error) = settle(remote, &name, is_global, (verb, desired), waiting).await {
-            errors.push(error);
-        }
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
+    errors.extend(wait::all(remote, changed, waiting).await);
+    outcome(errors)
 }
 
 /// `destroy`. A unit that is gone already is as good as destroyed.
 pub async fn destroy(remote: &Remote, words: &[String], waiting: Waiting) -> Result<(), Vec<Error>> {
     let found = existing(remote, words).await.map_err(|error| vec![error])?;
-    let mut errors = Vec::new();
     for name in found.missing {
         eprintln!("Unit {name} is not in the cluster");
     }
-    let mut destroyed = Vec::new();
-    for unit in found.units {
-        match remote.delete(&unit.name).await {
-            Ok(_) => destroyed.push(unit.name),
-            Err(source) => errors.push(Error::OfUnit { unit: unit.name, source }),
+    let (mut errors, mut waiters) = (Vec::new(), Vec::new());
+    let mut bar = ProgressBar::new("Destroying", found.units.len());
+    let deletions =
+        found.units.into_iter().map(|(name, _)| async { (remote.delete(name.as_str()).await, name) });
+    let mut deletions = stream::iter(deletions).buffered(CONCURRENT_DELETIONS);
+    while let Some((result, name)) = deletions.next().await {
+        match result {
+            Ok(_) => waiters.push(Waiter::destroyed(name, waiting)),
+            Err(source) => errors.push(Error::OfUnit { unit: name.to_string(), source }),
         }
+        bar.show(waiters.len() + errors.len());
     }
-    for name in destroyed {
-        let gone = if waiting.blocks { is_off(remote, &name, "destroyed", waiting).await } else { Ok(()) };
-        match gone {
-            Ok(()) => println!("Destroyed {name}"),
-            Err(error) => errors.push(error),
-        }
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
+    bar.erase();
+    errors.extend(wait::all(remote, waiters, waiting).await);
+    outcome(errors)
 }
 
 /// Units that the cluster has, and names that it does not have.
 struct Found {
-    units: Vec<Unit>,
+    units: Vec<(UnitName, Unit)>,
     missing: Vec<UnitName>,
 }
 
-async fn existing(remote: &Remote, words: &[String]) -> Result<Found, Error> {
-    if words.is_empty() {
-        return Err(Error::NoUnits);
+impl Found {
+    fn unknown(&self) -> Vec<Error> {
+        self.missing.iter().map(|name| Error::Unknown { unit: name.to_string(), hint: "" }).collect()
     }
+}
+
+async fn existing(remote: &Remote, words: &[String]) -> Result<Found, Error> {
+    let cluster = Referenced::fetch(remote, words).await?;
     let mut found = Found { units: Vec::new(), missing: Vec::new() };
     for word in words {
         if units::is_pattern(word) {
-            let all = remote.units().await?;
-            let names = units::matching(word, &all)?;
-            if names.is_empty() {
+            let matching = cluster.matching(word)?;
+            if matching.is_empty() {
                 return Err(Error::NoMatch(word.clone()));
             }
-            let matches = |unit: &Unit| names.iter().any(|name| name.as_str() == unit.name);
-            found.units.extend(all.into_iter().filter(matches));
+            found.units.extend(matching.into_iter().map(|(name, unit)| (name, unit.clone())));
         } else {
             let name = units::name(word)?;
-            match remote.unit(name.as_str()).await? {
-                Some(unit) => found.units.push(unit),
+            match cluster.named.get(&name) {
+                Some(unit) => found.units.push((name, unit.clone())),
                 None => found.missing.push(name),
             }
         }
     }
+    let mut seen = BTreeSet::new();
+    found.units.retain(|(name, _)| seen.insert(name.clone()));
     Ok(found)
-}
-
-/// Waits until a unit is what was asked for, and says so.
-async fn settle(
-    remote: &Remote,
-    name: &UnitName,
-    is_global: bool,
-    (verb, desired): (&str, DesiredState),
-    waiting: Waiting,
-) -> Result<(), Error> {
-    if is_global && desired != DesiredState::Inactive {
-        println!("Triggered global unit {name} {verb}");
-        let is_watched = waiting.blocks && desired == DesiredState::Launched;
-        return if is_watched { are_well(remote, name).await } else { Ok(()) };
-    }
-    if !waiting.blocks {
-        println!("Triggered unit {name} {verb}");
-        return Ok(());
-    }
-    if desired == DesiredState::Inactive {
-        // What `submit` leaves alone may well run.
-        let unit = remote.unit(name.as_str()).await?;
-        if unit.is_some_and(|unit| unit.desired_state == desired.as_str()) {
-            is_off(remote, name.as_str(), "inactive", waiting).await?;
-            println!("Unit {name} inactive");
-        }
-        return Ok(());
-    }
-    let unit = is_at(remote, name, desired, waiting).await?;
-    let machines = remote.machines().await?;
-    let machine = machine_legend(&unit.machine_id, &machines, Style::default());
-    println!("Unit {name} {desired} on {}", printable(&machine));
-    if desired == DesiredState::Launched { is_well(remote, name, &unit, machine).await } else { Ok(()) }
-}
-
-/// Waits until a unit has a state on a machine; tells once why it has no machine.
-async fn is_at(
-    remote: &Remote,
-    name: &UnitName,
-    desired: DesiredState,
-    waiting: Waiting,
-) -> Result<Unit, Error> {
-    let started = Instant::now();
-    let mut told = String::new();
-    let mut attempts = 0;
-    loop {
-        let gone = || Error::Unknown { unit: name.to_string(), hint: " any more" };
-        let unit = remote.unit(name.as_str()).await?.ok_or_else(gone)?;
-        if unit.current_state == desired.as_str() && !unit.machine_id.is_empty() {
-            return Ok(unit);
-        }
-        attempts += 1;
-        if attempts == waiting.attempts {
-            let no_reason = unit.reason.is_empty();
-            let instead = if no_reason { format!("it is {}", unit.current_state) } else { unit.reason };
-            return Err(Error::NotReached {
-                unit: name.to_string(),
-                wanted: desired.as_str(),
-                attempts,
-                instead,
-            });
-        }
-        let is_telling = !unit.reason.is_empty() && started.elapsed() > PATIENCE;
-        if is_telling && unit.reason != told {
-            eprintln!("Unit {name} is waiting: {}", printable(&unit.reason));
-            told = unit.reason;
-        }
-        sleep(LOOK).await;
-    }
-}
-
-/// Waits until no machine has the unit any more.
-async fn is_off(remote: &Remote, name: &str, wanted: &'static str, waiting: Waiting) -> Result<(), Error> {
-    let mut attempts = 0;
-    loop {
-        let states = remote.states_of(name).await?;
-        let Some(state) = states.first() else { return Ok(()) };
-        attempts += 1;
-        if attempts == waiting.attempts {
-            let instead = format!("it is {} on {}", state.systemd_active_state, state.machine_id);
-            return Err(Error::NotReached { unit: name.to_owned(), wanted, attempts, instead });
-        }
-        sleep(LOOK).await;
-    }
-}
-
-/// Whether a unit that was started is still well a moment later.
-async fn is_well(remote: &Remote, name: &UnitName, unit: &Unit, machine: String) -> Result<(), Error> {
-    let started = Instant::now();
-    loop {
-        sleep(SETTLE).await;
-        let states = remote.states_of(name.as_str()).await?;
-        let reason = remote.unit(name.as_str()).await?.map(|unit| unit.reason).unwrap_or_default();
-        let is_bad = |state: &UnitState| {
-            state.machine_id == unit.machine_id && (has_failed(name, state) || !reason.is_empty())
-        };
-        let Some(state) = states.into_iter().find(is_bad) else { return Ok(()) };
-        if reason.is_empty() {
-            return Err(failed(name, &state, machine));
-        }
-        // What it needs may come a moment later.
-        if started.elapsed() > PATIENCE {
-            return Err(Error::Refused { unit: name.to_string(), machine, reason });
-        }
-    }
-}
-
-/// Whether a global unit is well on the machines that it went to; says why it is on none.
-async fn are_well(remote: &Remote, name: &UnitName) -> Result<(), Error> {
-    let started = Instant::now();
-    loop {
-        sleep(SETTLE).await;
-        let gone = || Error::Unknown { unit: name.to_string(), hint: " any more" };
-        let reason = remote.unit(name.as_str()).await?.ok_or_else(gone)?.reason;
-        let states = remote.states_of(name.as_str()).await?;
-        let bad = states.iter().find(|state| has_failed(name, state) || !reason.is_empty());
-        let is_over = started.elapsed() > PATIENCE;
-        match bad {
-            Some(state) if reason.is_empty() => return Err(failed(name, state, state.machine_id.clone())),
-            Some(state) if is_over => {
-                let machine = state.machine_id.clone();
-                return Err(Error::Refused { unit: name.to_string(), machine, reason });
-            }
-            None if !states.is_empty() => return Ok(()),
-            None if is_over => {
-                if !reason.is_empty() {
-                    eprintln!("Unit {name} is waiting: {}", printable(&reason));
-                }
-                return Ok(());
-            }
-            Some(_) | None => {}
-        }
-    }
-}
-
-fn has_failed(name: &UnitName, state: &UnitState) -> bool {
-    let is_dead = state.systemd_active_state == "inactive";
-    // A service may have done its work by then.
-    let is_service = name.as_str().ends_with(".service");
-    state.systemd_active_state == "failed"
-        || state.systemd_sub_state == "auto-restart"
-        || !matches!(state.systemd_load_state.as_str(), "loaded" | "")
-        || (is_dead && !is_service)
-}
-
-fn failed(name: &UnitName, state: &UnitState, machine: String) -> Error {
-    let UnitState { systemd_load_state: load, systemd_active_state: active, systemd_sub_state: sub, .. } =
-        state;
-    Error::Failed { unit: name.to_string(), state: format!("is {load} {active} {sub}"), machine }
 }

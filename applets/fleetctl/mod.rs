@@ -10,11 +10,13 @@ mod globals;
 mod machines;
 mod names;
 mod old_flags;
+mod progress_bar;
 mod remote;
 mod services;
 mod show;
 mod ssh;
 mod units;
+mod wait;
 
 use std::{process::ExitCode, time::Duration};
 

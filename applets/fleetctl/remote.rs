@@ -1,5 +1,7 @@
 //! fleetd's API as calls.
 
+mod batch;
+
 use std::{cell::Cell, path::Path, time::Duration};
 
 use http::{Method, Response, StatusCode, header::CONTENT_TYPE};
@@ -12,8 +14,7 @@ use proa_fleet_daemon::{
 use proa_fleet_model::{
     api::{ErrorBody, Machine, MachinePage, Unit, UnitPage, UnitState, UnitStatePage},
     cordon::Cordon,
-    registry::{CordonRecord, DesiredState},
-    unit_file::UnitFile,
+    registry::CordonRecord,
 };
 use serde::de::DeserializeOwned;
 
@@ -75,7 +76,7 @@ impl Remote {
         self.is_open.get()
     }
 
-    /// All units.
+    /// All units, perhaps with summaries instead of their files.
     pub async fn units(&self) -> Result<Vec<Unit>, Error> {
         let part = |page: UnitPage| (page.units, page.next_page_token);
         self.pages("/fleet/v1/units", part).await
@@ -136,25 +137,6 @@ impl Remote {
         }
     }
 
-    /// Gives the cluster a unit file, with a desired state when the unit is new or that is to change.
-    pub async fn put_file(
-        &self,
-        name: &str,
-        file: &UnitFile,
-        desired: Option<DesiredState>,
-    ) -> Result<(), Error> {
-        let desired_state = desired.map(|desired| desired.to_string()).unwrap_or_default();
-        let unit =
-            Unit { name: name.to_owned(), options: file.as_written(), desired_state, ..Unit::default() };
-        self.put(name, &unit).await
-    }
-
-    /// Asks for another state of a unit.
-    pub async fn put_state(&self, name: &str, desired: DesiredState) -> Result<(), Error> {
-        let unit = Unit { name: name.to_owned(), desired_state: desired.to_string(), ..Unit::default() };
-        self.put(name, &unit).await
-    }
-
     /// Has a unit stopped and started.
     pub async fn restart(&self, name: &str) -> Result<(), Error> {
         let answer = self.send(Method::POST, &format!("{}/restart", unit_path(name)), None).await?;
@@ -213,7 +195,8 @@ impl Remote {
         part: fn(P) -> (Vec<T>, String),
     ) -> Result<Vec<T>, Error> {
         let mut all = Vec::new();
-        let mut next = path.to_owned();
+        // Earlier releases ignore the parameter and send pages.
+        let mut next = format!("{path}?all=true");
         for _ in 0..MAX_PAGES {
             let (items, token) = part(self.get(&next).await?);
             all.extend(items);

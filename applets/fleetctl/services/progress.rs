@@ -19,6 +19,8 @@ use super::{Error, Remote, lists, message, statuses};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which the API may fail, or every remaining service may be stuck. It covers a failover.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Each poll reads all replicas, so a stack with thousands is polled less often.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(500);
 const LOG_LINES: u32 = 20;
 const LOG_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -54,7 +56,7 @@ pub async fn wait(
             }
             Err(_) => {}
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL.max(PAUSE_PER_REPLICA * printed.len() as u32)).await;
     };
     let mut has_failed = false;
     for change in &report.changes {
