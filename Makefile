@@ -7,6 +7,7 @@
 #   make prove             run the long tests (RELEASED=DIR also upgrades an earlier image)
 #   make bench             benchmark against Debian's etcd; use an idle machine
 #   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
+#   make bench-fleet       benchmark the scheduler and API with simulated machines (BENCH="--machines 1000")
 #   make bench-services    time the start and rolling update of 30 replicas (REPLICAS=N, NOMAD=binary)
 #   make bench-network     benchmark the service network and HTTPS (PROXIES=directory with caddy and traefik)
 #   make profile           profile the store's CPU time under load
@@ -48,7 +49,7 @@ mostly_waiting = operations::
 # and every change is tried with others. `make prove` takes fresh ones.
 seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
 
-.PHONY: help tools setup rocksdb kernel debian demo-images slow build image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test suite prove bench bench-store bench-services bench-network load profile clean
+.PHONY: help tools setup rocksdb kernel debian demo-images slow build image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test suite prove bench bench-store bench-fleet bench-services bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -210,6 +211,11 @@ peers = $$(buildroot/peers.sh | sed 's,\(.*\) \(.*\),etcd-\1=\2/usr/bin/etcd,')
 # On a machine that does nothing else, in alternating rounds with the real etcd.
 bench-store: build load
 	peers=$(peers); $(release)/bench-store --json target/store.json --svg target/store.svg $(BENCH) $$peers
+
+# With the packages of `build`, the dependencies keep their features and are not compiled again.
+bench-fleet: build
+	$(cargo) build --release --locked -p proa -p proa-qemu -p proa-release -p proa-bench-fleet --bin bench-fleet
+	$(release)/bench-fleet --svg target/fleet.svg $(BENCH)
 
 # On one machine in namespaces, beside podman alone and optionally Nomad.
 bench-services: image

@@ -10,4 +10,5 @@ mod original;
 mod quadlet;
 mod queued_jobs;
 mod reboot_units;
+mod scale;
 mod sequences;

@@ -259,7 +259,7 @@ impl Drop for Servers {
 }
 
 /// Nothing of a process that has ended.
-fn usage(pid: u32) -> Usage {
+pub fn usage(pid: u32) -> Usage {
     let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
     // SAFETY: both pointers live through the calls.
     unsafe {
