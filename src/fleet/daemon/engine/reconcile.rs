@@ -29,6 +29,8 @@ const RESYNC: Duration = Duration::from_secs(1800);
 const MIN_GATHER: Duration = Duration::from_millis(10);
 /// After a long plan the engine gathers for as long as the plan took, up to this limit, so batches grow with the load.
 const MAX_GATHER: Duration = Duration::from_millis(500);
+/// Added to that after a failed guard, which a corrupt record can cause indefinitely.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(200);
 /// The steps of different services are independent. The store syncs concurrent ones to disk together.
 const CONCURRENT_STEPS: usize = 8;
 
@@ -58,7 +60,7 @@ struct Leader<'a> {
     lease: LeaseId,
     started: Instant,
     planner: Planner,
-    /// The time spent in the planner since the last pause.
+    /// The time spent in the planner since the last pause, plus any [`CONFLICT_PAUSE`].
     busy: Duration,
 }
 
@@ -148,6 +150,7 @@ impl Leader<'_> {
             watchdog::progress(self.config.reconcile_interval);
             // Later decisions may depend on this one. The next plan makes them again.
             if self.store.commit(txn).await?.is_none() {
+                self.busy += CONFLICT_PAUSE;
                 break;
             }
         }
@@ -158,7 +161,12 @@ impl Leader<'_> {
         let (store, term) = (self.store, self.term);
         let steps = self.plan(|planner, now| planner.plan_services(&mirror.cluster, term, now));
         let commits: Vec<_> = steps.iter().map(|step| commit(store, step)).collect();
-        stream::iter(commits).buffer_unordered(CONCURRENT_STEPS).try_collect().await
+        let committed: Vec<bool> =
+            stream::iter(commits).buffer_unordered(CONCURRENT_STEPS).try_collect().await?;
+        if committed.contains(&false) {
+            self.busy += CONFLICT_PAUSE;
+        }
+        Ok(())
     }
 
     /// Applies events until one of them, a timer or the reconcile interval calls for a plan.
@@ -183,12 +191,11 @@ impl Leader<'_> {
     }
 }
 
-async fn commit(store: &Store, step: &Step) -> Result<(), Error> {
+/// Returns whether the step's guards held.
+async fn commit(store: &Store, step: &Step) -> Result<bool, Error> {
     watchdog::progress(RETRY_PAUSE);
-    if store.commit(&step.txn).await?.is_some() {
-        step.events.iter().for_each(|event| tracing::info!("{event}"));
-    }
-    Ok(())
+    let revision = store.commit(&step.txn).await?;
+    Ok(revision.inspect(|_| step.events.iter().for_each(|event| tracing::info!("{event}"))).is_some())
 }
 
 fn millis(duration: Duration) -> u64 {
