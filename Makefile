@@ -193,6 +193,7 @@ prove: media
 	PROA_KILLS=200 PROA_WATCH_WRITES=1000000 PROA_QUOTA_MIB=512 PROA_MIGRATIONS=200 \
 		$(release_test) --test store -- --nocapture --test-threads=1 --include-ignored kill:: watchers:: takeover:: space:: migration::
 	$(cargo_test) --test laws -- --ignored
+	PROPTEST_CASES=20000 $(cargo_test) --test laws incremental::
 	PROA_SEQUENCES=1000 $(cargo_test) --test fleet -- --nocapture sequences::
 	PROA_UPDATE_KILLS=200 $(release_test) --test update -- --nocapture kill::
 	$(release_test) --test update --test access -- --nocapture --ignored rollout_simulation:: replacement::

@@ -4,6 +4,9 @@ mod cluster;
 mod machine;
 mod probes;
 mod report;
+#[allow(dead_code, clippy::unwrap_used, reason = "shared with the tests of OS updates")]
+#[path = "../../update/rollout_simulation/world.rs"]
+mod rollout;
 mod scenarios;
 #[allow(dead_code, reason = "shared with the store's benchmark")]
 #[path = "../store/server.rs"]
@@ -94,6 +97,7 @@ async fn measure(size: usize, args: &Args, report: &mut Report) -> Result {
             "loss" => scenarios::loss(cluster, report).await?,
             "failover" => scenarios::failover(cluster, report).await?,
             "outage" => scenarios::outage(cluster, report).await?,
+            "rollout" => scenarios::os_rollout(size, report),
             other => return Err(format!("unknown row {other}").into()),
         }
     }

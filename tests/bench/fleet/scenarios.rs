@@ -19,6 +19,7 @@ use crate::{
     machine::{self, Machine},
     probes,
     report::{Limit, Report},
+    rollout,
 };
 
 const UNIT: &str = "[Service]\nExecStart=/bin/sleep infinity\n";
@@ -214,4 +215,10 @@ pub async fn outage(cluster: &mut Cluster, report: &mut Report) -> Result {
         Limit::AtMost(10.0),
     );
     Ok(())
+}
+
+/// A separate simulation in virtual time, with 90 s for each reboot.
+pub fn os_rollout(size: usize, report: &mut Report) {
+    let duration_s = rollout::run(&rollout::Scenario::new(size)).duration_s;
+    report.add("Simulated OS rollout (min)", duration_s.div_ceil(60) as f64, Limit::AtMost(120.0));
 }

@@ -231,6 +231,9 @@ fn check_lookups(world: &Simulation) {
 }
 
 proptest! {
+    // `make prove` raises this with PROPTEST_CASES.
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+
     #[test]
     fn incremental_plans_equal_full_plans(changes in prop::collection::vec(change(), 1..60)) {
         let mut world = start(MACHINES);

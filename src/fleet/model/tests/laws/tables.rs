@@ -74,6 +74,7 @@ fn units_are_listed_as_fleet_lists_them() {
 #[test]
 fn unit_files_are_listed_as_fleet_lists_them() {
     let unit = |unit: &str, x_fleet: &str, state: &str, machine: &str| Unit {
+        summary: None,
         name: unit.to_owned(),
         options: unit_file(x_fleet).options().to_vec(),
         desired_state: "launched".to_owned(),
