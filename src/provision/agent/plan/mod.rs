@@ -73,9 +73,7 @@ fn add_entry(tree: &mut Tree<'_>, accounts: &Accounts, path: &str, entry: &Entry
         (Kind::Symlink(target), _) => {
             tree.on_disk(&resolved).read_link().is_ok_and(|it| it == Path::new(target))
         }
-        (Kind::HardLink(target), Some(it)) => {
-            tree.metadata(&tree.resolve(target)?).is_some_and(|to| to.ino() == it.ino())
-        }
+        (Kind::HardLink(target), _) => tree.read(path).is_ok_and(|it| tree.read(target) == Ok(it)),
         (Kind::File { .. }, _) => tree.read(path).ok().flatten().as_ref() == Some(&content),
     };
     if !is_preserved {
