@@ -38,6 +38,7 @@ fn cloud_machines_wait_for_valid_user_data_and_form_an_authenticated_cluster() {
     serve("write_files: [{path: /etc/a, content: a}, {path: /etc/b, content: b, owner: nemo}]");
     let first = first_boot(&place, 1, &parameters);
     first.wait_for("proactl config show user-data | grep 'the user nemo does not exist'");
+    first.wait_for("proactl status 2>&1 | grep 'provisioning failed'");
     first.ask(
         "systemctl start etcd && ! systemctl is-active etcd && [ ! -e /etc/a -a ! -e /var/lib/proa/key ]",
     );

@@ -148,13 +148,7 @@ fn a_url_is_retried_and_never_wipes_the_system_disk() {
     );
     assert!(wait_for_step(&machine, "failed").contains("404"));
     machine.log_in();
-    expect(
-        &mut machine,
-        &[
-            ("systemctl start proad etcd; proactl status", "provisioning failed"),
-            ("systemctl is-active etcd", "inactive"),
-        ],
-    );
+    expect(&mut machine, &[("systemctl start etcd; systemctl is-active etcd", "inactive")]);
     server.route("GET /file", "", &wipe.to_string());
     machine.hear("/dev/vda: the system disk cannot");
     let file = host
@@ -166,7 +160,11 @@ fn a_url_is_retried_and_never_wipes_the_system_disk() {
     machine.log_in();
     expect(
         &mut machine,
-        &[(WAIT_FOR_STORE, "web2, https://10.0.2.78:2380"), ("ip addr | grep -c 'inet 10.0.2'", "1")],
+        &[
+            ("ip addr | grep -c 'inet 10.0.2.15'", "0"),
+            ("nft list table inet proa-user-data", "reject"),
+            (WAIT_FOR_STORE, "web2, https://10.0.2.78:2380"),
+        ],
     );
 }
 
