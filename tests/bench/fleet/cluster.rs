@@ -155,6 +155,8 @@ impl Cluster {
             sleep_until((began + BOOT_PERIOD * number as u32 / size as u32).into()).await;
             let flags = [
                 format!("--etcd-servers={}", store.urls[number % MEMBERS]),
+                // Unlike a real machine, each one waits for the CPU behind all the others.
+                "--etcd-request-timeout=30".to_owned(),
                 format!("--advertise={status}"),
                 format!("--disable-engine={}", !args.all_candidates),
             ];

@@ -23,6 +23,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+/// With one thread per core, the store's many threads would starve the machines until their leases expire.
+const THREADS: usize = 16;
 const ROWS: &str = "submit,one,idle,lists,queries,loss,failover,outage,rollout";
 
 /// Measure fleet with the proa binary beside this one, or the one in PROA_BIN. Fails if a limit is exceeded.
@@ -67,12 +69,14 @@ fn run(mut args: Args) -> Result {
     raise_file_limit();
     let mut report = Report::default();
     let result = sizes.into_iter().try_for_each(|size| {
-        tokio::runtime::Runtime::new()?.block_on(async {
-            tokio::select! {
-            result = measure(size, &args, &mut report) => result,
-            _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
-            }
-        })
+        tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?.block_on(
+            async {
+                tokio::select! {
+                result = measure(size, &args, &mut report) => result,
+                _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
+                }
+            },
+        )
     });
     print!("{}", report.table());
     if let Some(path) = &args.svg {
