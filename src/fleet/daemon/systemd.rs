@@ -206,6 +206,8 @@ impl Systemd {
         let (path, body) = (unit_path(name), ("org.freedesktop.systemd1.Service", property));
         match self.call_object((&path, "org.freedesktop.DBus.Properties"), "Get", name, &body).await {
             Err(Error::Refused { .. }) => Ok(None),
+            // The connection is intact, so the reply had another type. An optional detail must not stop the agent.
+            Err(Error::Unavailable { .. }) if self.live.is_some() => Ok(None),
             result => Ok(T::try_from(result?).ok()),
         }
     }
