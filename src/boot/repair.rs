@@ -62,7 +62,16 @@ fn check(device: &Path, words: &[Word]) {
     let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
     command.arg("--library-path").arg(&libraries).arg(in_new_root("usr/bin/e2fsck"));
     command.args(["-f", answers]).arg(device);
-    console::say_for_the_log(match watchdog::fed(words, CHECK_TIMEOUT, || command.status()) {
+    let mut run = || watchdog::fed(words, CHECK_TIMEOUT, || command.status());
+    let mut result = run();
+    // A repair from a backup superblock leaves errors in the block bitmaps, which a second pass corrects.
+    if result.as_ref().is_ok_and(|status| matches!(status.code(), Some(1..=3))) {
+        let second = run();
+        if !second.as_ref().is_ok_and(|status| status.success()) {
+            result = second;
+        }
+    }
+    console::say_for_the_log(match result {
         Ok(status) => match status.code() {
             Some(0) => "e2fsck found no errors on /var".to_owned(),
             Some(1..=3) => "e2fsck repaired /var; any recovered files are in /var/lost+found".to_owned(),

@@ -82,6 +82,7 @@ after_reboot() {
         [ "$(findmnt -no LABEL "${pair%:*}")" = "${pair#*:}" ]
     done
     systemctl is-active 'systemd-fsck@dev-disk-by\x2dlabel-ext4.service'
+    [ "$(cat /sys/fs/ext4/vda9/errors_count)" = 0 ]
     grep vdb4 /proc/swaps
     echo fstab >>/srv/nfs/log
     [ "$(sysctl -n vm.max_map_count)" = 262144 ]
