@@ -57,7 +57,8 @@ impl Init {
         let ssh_keys = ssh_key.iter().map(|path| public_keys(path)).collect::<Result<Vec<_>>>()?.concat();
         let (directory, endpoints) =
             (directory.unwrap_or_else(|| name.clone().into()), target.endpoints()?.unwrap_or_default());
-        init::Init { name, directory, endpoints, parameters, ssh_keys, is_default, images }.run(|_, _| Ok(()))
+        init::Init { name, directory, endpoints, parameters, ssh_keys, is_default, images }
+            .run(super::validate::check_user_data)
     }
 }
 

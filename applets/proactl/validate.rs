@@ -6,7 +6,7 @@ use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::{About, Result, say};
 use proa_admin_model::config::{Change, render};
 use proa_base::text::printable;
-use proa_provision_model::{Config, Loader, MAX_INPUT_BYTES, Remote};
+use proa_provision_model::{Config, Loaded, Loader, MAX_INPUT_BYTES, Remote};
 
 use super::output;
 
@@ -56,18 +56,8 @@ impl Validate {
         if bytes.trim_ascii().is_empty() {
             return Err(format!("{name}: the file is empty").into());
         }
-        let mut offline = |_: &Remote| Ok(None);
-        let mut loader = Loader::new(&crate::init::KNOWN, &mut offline);
         let by_name = std::path::Path::new(name).file_stem().and_then(|stem| input(stem.to_str()?).ok());
-        let result = match self.input.or(by_name).unwrap_or(Input::User) {
-            Input::User => loader.user_data(name, &bytes),
-            Input::Meta => loader.meta_data(name, &bytes),
-            Input::Network => loader.network_config(name, &bytes),
-        };
-        result.map_err(|error| error.to_string())?;
-        let loaded = loader.finish();
-        check_network_parameters(&loaded.config).map_err(|error| format!("{name}: {error}"))?;
-        loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        let loaded = load(name, &bytes, self.input.or(by_name).unwrap_or(Input::User))?;
         if self.strict && !loaded.warnings.is_empty() {
             return Err(format!("{name}: --strict allows no warnings").into());
         }
@@ -82,6 +72,26 @@ impl Validate {
         }
         Ok(())
     }
+}
+
+/// Checks user data and prints its warnings.
+pub fn check_user_data(path: &std::path::Path, bytes: &[u8]) -> Result {
+    load(&path.to_string_lossy(), bytes, Input::User).map(drop)
+}
+
+fn load(name: &str, bytes: &[u8], input: Input) -> Result<Loaded> {
+    let mut offline = |_: &Remote| Ok(None);
+    let mut loader = Loader::new(&crate::init::KNOWN, &mut offline);
+    let result = match input {
+        Input::User => loader.user_data(name, bytes),
+        Input::Meta => loader.meta_data(name, bytes),
+        Input::Network => loader.network_config(name, bytes),
+    };
+    result.map_err(|error| error.to_string())?;
+    let loaded = loader.finish();
+    check_network_parameters(&loaded.config).map_err(|error| format!("{name}: {error}"))?;
+    loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    Ok(loaded)
 }
 
 /// The syntax of `ip=` and related parameters is known only to `/init`.

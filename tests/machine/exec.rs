@@ -88,8 +88,7 @@ fn streams_and_statuses(client: &Machine) {
 fn interactive_shell(client: &Machine) {
     let (master, slave) = terminal::open().unwrap();
     terminal::resize(&master, [30, 100]);
-    let script =
-        r#"a=$(stty -g); timeout --foreground 100 fleetctl exec web sh; s=$?; [ $a = $(stty -g) ] && echo restored-$s"#;
+    let script = r#"a=$(stty -g); timeout --foreground 100 fleetctl exec web sh; s=$?; [ $a = $(stty -g) ] && echo restored-$s"#;
     let mut command = client.command(&format!("setsid -c sh -c '{script}'"));
     command.stdin(slave.try_clone().unwrap()).stdout(slave.try_clone().unwrap()).stderr(slave);
     let mut child = command.spawn().unwrap();
