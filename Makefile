@@ -170,7 +170,7 @@ operations: image
 	$(machine_test) --ignored operations::
 
 provisioning: media
-	$(machine_test) --ignored unattended:: kernel:: provisioning::
+	$(machine_test) --ignored unattended:: kernel:: provisioning:: system::
 
 screenshots: image
 	PROA_SCREENSHOTS=$(abspath docs/images) $(machine_test) operations::dashboard::
