@@ -12,6 +12,7 @@ use tokio::net::UnixListener;
 use zbus::{connection::Builder, fdo, interface, object_server::SignalEmitter, zvariant::OwnedObjectPath};
 
 use super::{Bus, Error, Systemd};
+use crate::systemd::ServiceManager;
 
 /// Units by name: load, active, sub. And every call with its argument, in order.
 #[derive(Default)]
