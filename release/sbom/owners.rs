@@ -62,11 +62,14 @@ fn walk(directory: &Path, found: &mut Vec<PathBuf>) -> Result<(), Error> {
 /// # Errors
 /// A file that is neither an unmodified file of a package nor one of Proa's own.
 pub fn assign(root: &Path, debian: &Path, packages: &[Package]) -> Result<Vec<Entry>, Error> {
-    let mut packaged = BTreeMap::new();
+    let mut packaged: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for package in packages {
         for path in &package.paths {
-            // The image merges /usr/sbin into /usr/bin.
-            packaged.insert(path.replace("usr/sbin/", "usr/bin/"), (package.component.id.as_str(), path));
+            // The image merges /usr/sbin into /usr/bin, and a package may have a name in both.
+            packaged
+                .entry(path.replace("usr/sbin/", "usr/bin/"))
+                .or_default()
+                .push((package.component.id.as_str(), path));
         }
     }
     let mut locations = Vec::new();
@@ -78,7 +81,11 @@ pub fn assign(root: &Path, debian: &Path, packages: &[Package]) -> Result<Vec<En
         };
         let unit = path.strip_prefix("usr/lib/systemd/system/").unwrap_or_default();
         let unmoved = WRAPPED.iter().find(|(moved, _)| *moved == path).map_or(path.as_str(), |it| it.1);
-        let package = packaged.get(unmoved).filter(|(_, original)| is_copy_of(debian.join(original)));
+        let package = packaged
+            .get(unmoved)
+            .into_iter()
+            .flatten()
+            .find(|(_, original)| is_copy_of(debian.join(original)));
         let owner = if let Some((_, owner)) = GENERATED.iter().find(|(generated, _)| *generated == path) {
             owner
         } else if let Some((owner, _)) = package {
