@@ -31,11 +31,12 @@ const TABLE_FILE: &str = "/run/image-table";
 /// Files that are copied from the medium to the boot partition.
 const CONFIGURATION: [&str; 4] = ["user-data", "config.ign", "meta-data", "network-config"];
 /// Prefixes of the parameters that only the boot loader, the kernel and the installer use.
-const NOT_SAVED: [&str; 14] = [
+const NOT_SAVED: [&str; 15] = [
     "BOOT",
     "console",
     "earlyprintk",
     "gpt",
+    "init_on_alloc",
     "initrd",
     "memmap",
     "net.ifnames",
