@@ -213,7 +213,8 @@ impl Config {
         };
         let mut warnings = Vec::new();
         warnings.extend(without_effect(settings));
-        if discovery.is_none() && settings.source("replace-member-after") != Source::Default {
+        let replacement = PROGRAM.find("replace-member-after");
+        if discovery.is_none() && replacement.is_some_and(|it| settings.get(it.name) != it.default) {
             warnings.push("--replace-member-after has no effect without --discovery=lan://...".to_owned());
         }
         let is_there = has_member(&data_dir);
