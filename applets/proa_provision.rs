@@ -64,7 +64,9 @@ fn usage() -> Usage {
 }
 
 fn main(args: Vec<String>) -> ExitCode {
-    let result = match cli::parse(&usage(), args).map(|Arguments { command }| command) {
+    let result = match cli::parse(&usage(), proa_base::flags::normalise(&args, &[]))
+        .map(|Arguments { command }| command)
+    {
         Err(status) => return status,
         Ok(_) if !proa_base::copied::is_machine() => Err("this command runs only on a Proa machine".into()),
         Ok(Command::Skip(_)) => first_boot::skip(),

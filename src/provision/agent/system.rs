@@ -81,7 +81,9 @@ pub fn read_limited(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>> {
     // A FIFO must not block the reader.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
     match file.and_then(|file| file.take(max_bytes as u64 + 1).read_to_end(&mut bytes)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
         Err(error) => Err(format!("cannot read {}: {error}", path.display())),
         Ok(count) if count > max_bytes => Err(format!("{} is larger than {max_bytes} bytes", path.display())),
         Ok(_) => Ok(Some(bytes)),
