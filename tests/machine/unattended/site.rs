@@ -14,6 +14,9 @@ use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_d
 /// QEMU's arguments for a CD drive with `FILE` in it.
 pub const CDROM: &str = "-drive file=FILE,format=raw,if=none,id=cd,media=cdrom -device ide-cd,drive=cd";
 
+/// Emulated members would spend most of their CPU time on the default heartbeats.
+const SLOW_TIMERS: &str = "--set etcd.heartbeat-interval=300 --set etcd.election-timeout=3000";
+
 pub struct Site {
     pub operator: Operator,
     accel: Accel,
@@ -38,7 +41,7 @@ impl Site {
         std::os::unix::fs::symlink(image.join("media"), home.path().join("media")).unwrap();
         run(&format!("cp -R buildroot/demo '{}'", home.path().display()));
         operator.run(&format!(
-            "proactl init prod --endpoints 10.99.0.1,10.99.0.2 --set proa.ntp=false --set {mirror} {flags}"
+            "proactl init prod --endpoints 10.99.0.1,10.99.0.2 --set proa.ntp=false --set {mirror} {SLOW_TIMERS} {flags}"
         ));
         let accel = Accel::find(&Image::open(&image).unwrap(), home.path()).unwrap();
         let site = Self { operator, accel, servers: Mutex::default(), _home: home };
