@@ -89,7 +89,7 @@ fn interactive_shell(client: &Machine) {
     let (master, slave) = terminal::open().unwrap();
     terminal::resize(&master, [30, 100]);
     let script = r#"a=$(stty -g); timeout --foreground 100 fleetctl exec web sh; s=$?; [ $a = $(stty -g) ] && echo restored-$s"#;
-    let mut command = client.command(&format!("setsid -c sh -c '{script}'"));
+    let mut command = client.command(&format!("setsid -c bash -c '{script}'"));
     command.stdin(slave.try_clone().unwrap()).stdout(slave.try_clone().unwrap()).stderr(slave);
     let mut child = command.spawn().unwrap();
     drop(command);

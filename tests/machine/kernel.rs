@@ -44,7 +44,8 @@ fn important_options_are_as_in_debian_and_no_requested_option_is_dropped() {
     let (ours, debian) =
         (options("cat \"$(buildroot/kernel.sh)/config\""), options(&format!("xzcat {DEBIAN_CONFIG}")));
     let mitigations = debian.keys().map(String::as_str).filter(|name| name.starts_with("MITIGATION_"));
-    let names = IMPORTANT.split_whitespace().chain(mitigations);
+    // That one depends on KVM.
+    let names = IMPORTANT.split_whitespace().chain(mitigations.filter(|name| *name != "MITIGATION_VMSCAPE"));
     assert_eq!(names.filter(|name| ours.get(*name) != debian.get(*name)).collect::<Vec<_>>(), [""; 0]);
     let off: Vec<_> = IMPORTANT.split_whitespace().filter(|name| !ours.contains_key(*name)).collect();
     assert_eq!(off, ["SLUB_TINY", "BASE_SMALL"]);
