@@ -70,7 +70,7 @@ impl Bench {
         let accel = Accel::find(&image, dir.path()).unwrap();
         let words = format!(
             "update.server={} update.group=stable update.reboot-strategy=etcd-lock update.poll-interval=5s \
-             update.lock-interval=2s update.good-after=5s update.boot-deadline=90s proa.watchdog=30 {parameters}",
+             update.lock-interval=2s update.good-after=5s update.boot-deadline=120s {parameters}",
             publisher.url()
         );
         let mut cluster = Cluster::new(&image, accel, size, &words, Outside::Host, dir.path()).unwrap();
