@@ -13,7 +13,7 @@ use super::{etcd::proa, publisher::Publisher};
 use crate::prerequisites::image_dir;
 
 /// Longer than a download, two starts and the wait for health take on a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const PATIENCE: Duration = Duration::from_secs(600);
 
 /// The releases of tests/releases that no machine may keep.
 pub const BAD_RELEASES: [&str; 6] =

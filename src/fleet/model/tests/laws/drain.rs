@@ -127,7 +127,7 @@ fn a_unit_that_no_other_machine_takes_stays_and_says_so() {
     let shown = cordon(&store.cluster, machine(1)).unwrap();
     assert_eq!(shown.remaining.len(), 1, "global units are not in the way: {shown:?}");
     assert!(shown.remaining[0].reason.contains("cordoned"), "{shown:?}");
-    assert_eq!(cordons(&store.cluster), [shown]);
+    assert_eq!(cordons(&store.cluster), [proa_fleet_model::cordon::Cordon { disruption: None, ..shown }]);
     assert_eq!(cordon(&store.cluster, machine(2)), None);
 }
 
