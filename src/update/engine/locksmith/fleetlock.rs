@@ -31,7 +31,7 @@ async fn listen(address: &str) -> TcpListener {
     loop {
         match host::listen(address).await {
             Ok(listener) => {
-                tracing::info!("serving FleetLock on {address}");
+                tracing::info!("locksmithd serves FleetLock on {address}");
                 return listener;
             }
             Err(error) if !told => {
