@@ -42,7 +42,7 @@ release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 # Tests with three machines or with deadlines. The others boot one machine each and run in pairs.
-needs_both_cpus = ingress::qemu:: degraded:: listeners::
+needs_both_cpus = degraded:: listeners::
 mostly_waiting = operations::
 
 # Each source has a seed of its own: a run says of it what the one before said,
