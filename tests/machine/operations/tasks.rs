@@ -150,10 +150,14 @@ pub fn move_and_import_a_volume(operator: &Operator) {
     }
     // In this snapshot, the volume is still on the third machine.
     operator.run("proactl restore --yes $(cat name)");
+    // The old replica still answers for a moment. `up` waits until the one of the restored registry is healthy.
+    let machine = operator.names[0].trim_start_matches("proa-");
+    operator.wait_for("fleetctl list-unit-files | grep shop-db@", &[machine]);
+    operator.wait_for("fleetctl up && echo converged", &["converged"]);
     operator.wait_for(READ_DATA, &DATA);
-    operator.expect("fleetctl list-units | grep shop-db", operator.names[0].trim_start_matches("proa-"));
     operator.expect_error("proactl retire -m $M1 --yes", "has the data of shop_data");
-    operator.run("fleetctl exec shop-db sh -c 'echo later >/data/rows'; cp -r export damaged; truncate -s 512 damaged/*.tar");
+    operator.wait_for("fleetctl exec shop-db sh -c 'echo later >/data/rows && echo written'", &["written"]);
+    operator.run("cp -r export damaged; truncate -s 512 damaged/*.tar");
     operator.expect_error("proactl volume import --yes damaged", "is damaged");
     operator.expect(
         "old=$(proactl volume import --yes export | grep -o '/var/.*'); proactl exec -m $M1 cat $old/rows",
