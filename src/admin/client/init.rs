@@ -94,26 +94,32 @@ impl Init {
             .create(&self.directory)
             .about(self.directory.display())?;
         key.save()?;
-        say(format!("Cluster key: {}", key_path.display()));
         replace_secret(&std::path::absolute(&data_path)?, &data).about(data_path.display())?;
-        say(format!("User data:   {}", data_path.display()));
+        // Printed last, because a closed pipe terminates the process.
+        let mut lines = vec![
+            format!("Cluster key: {}", key_path.display()),
+            format!("User data:   {}", data_path.display()),
+        ];
         if !has_context {
             let context = Context { endpoints: self.endpoints.clone(), ..Context::default() };
             let saved = contexts::save(name, context, Some(&identity::issue(&key.key)?))?;
-            say(format!("Identity:    {}", saved.identity.unwrap_or_default()));
+            lines.push(format!("Identity:    {}", saved.identity.unwrap_or_default()));
         }
         for (image, format) in self.images.iter().zip(formats) {
-            say(format!("Image:       {}", self.preconfigure(image, format)?.display()));
+            lines.push(format!("Image:       {}", self.preconfigure(image, format)?.display()));
         }
+        let next_step = if self.endpoints.is_empty() || has_context {
+            format!(
+                "find them with `proactl discover`, and run:\n\n  proactl context add {name} --endpoints ADDRESS"
+            )
+        } else {
+            contexts::switch(name)?;
+            "and run `proactl status`.".to_owned()
+        };
+        say(lines.join("\n"));
         say("\nThese files give root access to the cluster. Keep them secret, and back up key.txt.");
-        if self.endpoints.is_empty() || has_context {
-            say(format!(
-                "Boot the machines, find them with `proactl discover`, and run:\n\n  proactl context add {name} --endpoints ADDRESS"
-            ));
-            return Ok(());
-        }
-        say("Boot the machines, and run `proactl status`.");
-        contexts::switch(name)
+        say(format!("Boot the machines, {next_step}"));
+        Ok(())
     }
 
     /// A cloud-config file. Values are JSON strings, which YAML reads literally.
