@@ -150,7 +150,7 @@ enable_units() {
             ln -sf "../$unit" "$wants/$unit"
         done
     done
-    # udev starts on demand; see proa-udev-generator.
+    # udev starts on demand; see src/boot/udev.rs.
     rm "$system"/{sockets,sysinit}.target.wants/systemd-udev*
     ln -s ../systemd-udevd-control.socket "$system/sockets.target.wants"
     # Every start of a service would check and log their conditions again if sysinit.target wanted them.

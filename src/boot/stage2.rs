@@ -102,6 +102,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     tell(sysctl::apply_defaults());
     tell(udev::mark_boot_disk(slots.disk().path()));
     check_config_trial();
+    tell(udev::start_early_if_needed());
     tell(network.start(Path::new(SYSROOT)));
     let argument = provisioning::systemd_argument();
     console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));

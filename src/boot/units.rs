@@ -48,7 +48,12 @@ pub fn want(words: &[Word]) -> Result<(), MountError> {
 /// # Errors
 /// When the link for it cannot be made.
 pub fn add(unit: &str) -> Result<(), MountError> {
-    link(unit, unit)
+    link(WANTS, unit, unit)
+}
+
+/// Starts a unit of the slot with `sysinit.target`.
+pub(crate) fn add_early(unit: &str) -> Result<(), MountError> {
+    link("/run/systemd/system/sysinit.target.wants", unit, unit)
 }
 
 /// Has systemd start a unit that is made of a template.
@@ -56,11 +61,11 @@ pub fn add(unit: &str) -> Result<(), MountError> {
 /// # Errors
 /// When the link for it cannot be made.
 pub fn add_instance(template: &str, instance: &str) -> Result<(), MountError> {
-    link(&format!("{template}@.service"), &format!("{template}@{instance}.service"))
+    link(WANTS, &format!("{template}@.service"), &format!("{template}@{instance}.service"))
 }
 
-fn link(file: &str, unit: &str) -> Result<(), MountError> {
-    let folder = Path::new(WANTS);
+fn link(wants: &str, file: &str, unit: &str) -> Result<(), MountError> {
+    let folder = Path::new(wants);
     told(fs::create_dir_all(folder), "create", folder)?;
     let link = folder.join(unit);
     told(symlink(format!("/usr/lib/systemd/system/{file}"), &link), "create", &link)
