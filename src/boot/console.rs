@@ -11,19 +11,23 @@ pub fn say(line: impl Display) {
     if std::process::id() != 1 {
         return;
     }
-    let write = |device: &str, text: &str| {
-        let mut options = fs::File::options();
-        let device = options
-            .write(true)
-            .custom_flags(libc::O_NOCTTY | libc::O_NONBLOCK)
-            .open(format!("/dev/{device}"));
-        let _ = device.and_then(|mut device| device.write_all(text.as_bytes()));
-    };
     // Standard error is the last console.
-    let consoles = fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
-    consoles.split_whitespace().rev().skip(1).for_each(|console| write(console, &line));
+    active().iter().rev().skip(1).for_each(|console| write(console, &line));
     // At this priority, the kernel does not print it again.
     write("kmsg", &format!("<7>{line}"));
+}
+
+/// The device names of the kernel's consoles.
+pub fn active() -> Vec<String> {
+    let names = fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
+    names.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Writes to a device in `/dev` without blocking, and ignores errors.
+pub fn write(device: &str, text: &str) {
+    let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
+    let device = fs::File::options().write(true).custom_flags(flags).open(format!("/dev/{device}"));
+    let _ = device.and_then(|mut device| device.write_all(text.as_bytes()));
 }
 
 /// An error and its causes in one line.

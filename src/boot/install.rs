@@ -60,13 +60,18 @@ fn running() -> Result<BootRecord, InstallError> {
 /// File systems, tables and volumes have their descriptions at one end or the other.
 pub(crate) fn is_empty(disk: &Disk) -> io::Result<bool> {
     let (device, mut bytes) = (File::open(disk.path())?, vec![0; EDGE_BYTES]);
-    for at in [0, disk.bytes().saturating_sub(EDGE_BYTES as u64)] {
+    for at in edges(disk) {
         device.read_exact_at(&mut bytes, at)?;
         if bytes.iter().any(|byte| *byte != 0) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// The offsets of the two areas where partition tables and superblocks are stored.
+fn edges(disk: &Disk) -> [u64; 2] {
+    [0, disk.bytes().saturating_sub(EDGE_BYTES as u64)]
 }
 
 /// What is to be installed where.
@@ -131,10 +136,6 @@ impl Installation {
         })
     }
 
-    fn edges(&self) -> [u64; 2] {
-        [0, self.to.bytes() - EDGE_BYTES as u64]
-    }
-
     /// Installs the system. `words` are the new machine's own for the kernel command line;
     /// without them it has those of this one's boot partition. `keys` close its cluster.
     ///
@@ -182,7 +183,7 @@ impl Installation {
 
     fn clear(&self, disk: &File) -> Result<(), InstallError> {
         let clear = || {
-            self.edges().into_iter().try_for_each(|at| disk.write_all_at(&vec![0; EDGE_BYTES], at))?;
+            edges(&self.to).into_iter().try_for_each(|at| disk.write_all_at(&vec![0; EDGE_BYTES], at))?;
             disk.sync_all()
         };
         clear().map_err(file("write to", self.to.path()))

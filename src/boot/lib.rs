@@ -10,7 +10,7 @@ mod boot_partition;
 mod cluster_key;
 mod command_line;
 pub mod config_trial;
-mod console;
+pub mod console;
 mod cpio;
 mod directories;
 mod disk_list;

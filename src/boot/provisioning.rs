@@ -21,7 +21,8 @@ pub const APPLIED: &str = "/var/lib/proa/provision/applied.json";
 pub const PLATFORMS: [&str; 8] =
     ["aws", "digitalocean", "gce", "hetzner", "metal", "nocloud", "openstack", "vmware"];
 
-const BOOT_FILES: [&str; 4] = ["user-data", "config.ign", "meta-data", "network-config"];
+/// The provisioning files on the boot partition or an installation medium.
+pub(crate) const BOOT_FILES: [&str; 4] = ["user-data", "config.ign", "meta-data", "network-config"];
 const URL_PARAMETERS: [&str; 4] =
     ["ignition.config.url", "coreos.config.url", "flatcar.config.url", "cloud-config-url"];
 const PLATFORM_PARAMETERS: [&str; 4] = ["ignition.platform.id", "coreos.oem.id", "flatcar.oem.id", "ds"];

@@ -175,10 +175,9 @@ fn mtu_and_mac(fields: &[&str]) -> Result<(Option<u32>, Option<String>), String>
         "" => None,
         bytes => Some(bytes.parse().map_err(|_| format!("bad MTU {bytes:?}: expected a number of bytes"))?),
     };
-    let is_byte = |part: &&str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
     match mac {
         [] | [""] => Ok((mtu, None)),
-        parts if parts.len() == 6 && parts.iter().all(is_byte) => Ok((mtu, Some(parts.join(":")))),
+        parts if proa_base::nic::parse_mac(&parts.join(":")).is_some() => Ok((mtu, Some(parts.join(":")))),
         parts => {
             Err(format!("bad MAC address {:?}: expected a form such as 52:54:00:12:34:56", parts.join(":")))
         }

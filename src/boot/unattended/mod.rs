@@ -17,6 +17,7 @@ use proa_update_disk::{Disk, Slots};
 
 use crate::boot_partition::WORDS_FILE;
 use crate::error::file;
+use crate::provisioning::BOOT_FILES;
 use crate::{cluster_key, command_line, console, mapper, new_boot_partition, settings, sys, units};
 use medium::Medium;
 
@@ -28,8 +29,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const WINDOW_LOG: u32 = 28;
 const MAPPED: &str = "new-boot";
 const TABLE_FILE: &str = "/run/image-table";
-/// Files that are copied from the medium to the boot partition.
-const CONFIGURATION: [&str; 4] = ["user-data", "config.ign", "meta-data", "network-config"];
 /// Prefixes of the parameters that only the boot loader, the kernel and the installer use.
 const NOT_SAVED: [&str; 15] = [
     "BOOT",
@@ -73,7 +72,7 @@ pub fn run() -> Result<bool> {
     let (start, bytes) = boot_extent(&table, disk_bytes)?;
     let boot = mapper::make_linear(MAPPED, disk.path(), start, bytes)?;
     new_boot_partition::with_mounted(&boot, |directory| {
-        for name in CONFIGURATION.into_iter().filter(|name| medium.path().join(name).exists()) {
+        for name in BOOT_FILES.into_iter().filter(|name| medium.path().join(name).exists()) {
             let copy = fs::read(medium.path().join(name)).and_then(|it| fs::write(directory.join(name), it));
             copy.map_err(file("copy", Path::new(name)))?;
         }

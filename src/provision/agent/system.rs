@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use proa_admin_model::redact::redact;
 use proa_base::cmdline::{self, Word};
+use proa_boot::console;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::Result;
@@ -29,11 +30,7 @@ impl<T, E: Display> About<T> for std::result::Result<T, E> {
 pub fn say(message: impl Display) {
     let line = redact(&message.to_string()).replace(char::is_control, " ");
     let _ = writeln!(io::stderr(), "{line}");
-    for name in read_text("/sys/class/tty/console/active").split_whitespace() {
-        let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
-        let console = File::options().write(true).custom_flags(flags).open(format!("/dev/{name}"));
-        let _ = console.and_then(|mut it| it.write_all(format!("provision: {line}\n").as_bytes()));
-    }
+    console::active().iter().for_each(|name| console::write(name, &format!("provision: {line}\n")));
 }
 
 /// The output of a command that must succeed.
