@@ -1,12 +1,13 @@
 //! Downloads with curl. URLs and headers may be secret, so curl reads them from its standard input.
 
 use std::io::{Read, Write};
+use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use proa_provision_model::{Config, Content, Kind, Remote, SecretBytes};
 
-use crate::Result;
-use crate::system::{About, read_text, scratch};
+use crate::system::{About, read_text, run, scratch};
+use crate::{Result, firewall};
 
 const TIMEOUT_S: u64 = 600;
 /// The length of the HTTP status that curl prints after the body.
@@ -36,6 +37,16 @@ pub fn send(method: &str, remote: &Remote, max_bytes: usize) -> Result<Option<Ve
         options += &option("cacert", &path.to_string_lossy());
     }
     curl(&options, max_bytes).about(format!("cannot download {}", remote.name()))
+}
+
+/// All current addresses of a URL's server, from the resolver that curl uses.
+pub fn resolve(url: &str) -> Result<Vec<SocketAddr>> {
+    let (host, port) = firewall::server(url).ok_or("expected an HTTP, HTTPS or TFTP URL")?;
+    let output =
+        run(&["getent", "--no-addrconfig", "ahosts", "--", &host]).about(format!("cannot resolve {host}"))?;
+    let addresses =
+        output.lines().filter(|it| it.contains("STREAM")).filter_map(|it| it.split(' ').next()?.parse().ok());
+    Ok(addresses.map(|address| SocketAddr::new(address, port)).collect())
 }
 
 /// A line of curl's configuration file.

@@ -8,7 +8,7 @@ use proa_boot::provisioning::APPLIED;
 use serde::{Deserialize, Serialize};
 
 use crate::system::{self, About, command_line, read_text, say, wait_for};
-use crate::{Result, firewall, network, plan, record::Record, settings::PROGRAM};
+use crate::{Result, firewall, network, plan, record::Record, settings::PROGRAM, source::vmware};
 
 /// It is in `/etc`, so that `proactl config` reboots the machine to apply a change.
 pub(crate) const FILE: &str = "/etc/proa/provision.json";
@@ -33,18 +33,24 @@ pub(crate) struct Tasks {
     pub commands: Vec<(String, String)>,
 }
 
-/// Restricts access to the user data's server, and writes the temporary files.
+/// Restricts access to the user data's sources, and writes the temporary files.
 ///
 /// # Errors
-/// nft fails, or a file cannot be written.
+/// A source cannot be protected, or a file cannot be written.
 pub fn prepare() -> Result {
     let settings = PROGRAM.settle_here(&[], &[]).ok();
     let access = settings.as_ref().map_or("", |it| it.get("metadata-access"));
-    if let Some(rules) = system::load(APPLIED)?.and_then(|record| firewall::rules(&record, access)) {
-        system::run_with_input(&["nft", "-f", "-"], &rules)
-            .inspect_err(|_| say("cannot keep containers from reading the user data"))?;
+    let protected = system::load(APPLIED)?
+        .map_or(Ok(()), |record| protect(&record, access))
+        .inspect_err(|_| say("cannot keep containers from reading the user data"));
+    plan::write(&system::load::<Tasks>(FILE)?.unwrap_or_default().files).and(protected)
+}
+
+fn protect(record: &Record, access: &str) -> Result {
+    if let Some(rules) = firewall::rules(record, access) {
+        system::run_with_input(&["nft", "-f", "-"], &rules)?;
     }
-    plan::write(&system::load::<Tasks>(FILE)?.unwrap_or_default().files)
+    if record.has_guestinfo && access != "all" { vmware::clear() } else { Ok(()) }
 }
 
 /// Runs the unit commands in order, continuing after a failure.

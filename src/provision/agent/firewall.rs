@@ -4,11 +4,20 @@ use std::net::SocketAddr;
 
 use crate::{record::Record, settings::METADATA_URL};
 
-/// The server of an HTTP URL whose host is an IP address.
+const PORTS: [(&str, u16); 3] = [("http", 80), ("https", 443), ("tftp", 69)];
+
+/// The host and port of a URL.
+pub fn server(url: &str) -> Option<(String, u16)> {
+    // curl assumes HTTP, and accepts more characters in a path than the parser does.
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let authority: http::uri::Authority = rest.split(['/', '?', '#']).next()?.parse().ok()?;
+    let (_, port) = PORTS.into_iter().find(|(name, _)| scheme.eq_ignore_ascii_case(name))?;
+    Some((authority.host().trim_matches(['[', ']']).to_owned(), authority.port_u16().unwrap_or(port)))
+}
+
+/// The server of a URL whose host is an IP address.
 pub fn socket_address(url: &str) -> Option<SocketAddr> {
-    let uri: http::Uri = url.parse().ok()?;
-    let (_, port) = [("http", 80), ("https", 443)].into_iter().find(|it| Some(it.0) == uri.scheme_str())?;
-    Some(SocketAddr::new(uri.host()?.trim_matches(['[', ']']).parse().ok()?, uri.port_u16().unwrap_or(port)))
+    server(url).and_then(|(host, port)| Some(SocketAddr::new(host.parse().ok()?, port)))
 }
 
 /// All addresses of a cloud's metadata service. Its other ports serve DNS and NTP.
@@ -33,10 +42,13 @@ pub fn rules(record: &Record, access: &str) -> Option<String> {
     for (addresses, level) in [&record.metadata_services, &record.servers].into_iter().zip(levels) {
         for address in addresses.iter().filter(|_| level != "all") {
             let family = if address.is_ipv4() { "ip" } else { "ip6" };
-            let packet = format!("{family} daddr {} tcp dport {}", address.ip(), address.port());
             let sender = if level == "root" { "meta skuid != 0" } else { "" };
-            forward += &format!("{packet} reject with tcp reset\n");
-            output += &format!("{packet} {sender} reject with tcp reset\n");
+            // TFTP and HTTP/3 use UDP.
+            for (protocol, verdict) in [("tcp", "reject with tcp reset"), ("udp", "reject")] {
+                let packet = format!("{family} daddr {} {protocol} dport {}", address.ip(), address.port());
+                forward += &format!("{packet} {verdict}\n");
+                output += &format!("{packet} {sender} {verdict}\n");
+            }
         }
     }
     (!forward.is_empty()).then(|| {
@@ -46,4 +58,18 @@ pub fn rules(record: &Record, access: &str) -> Option<String> {
              chain processes {{\ntype filter hook output priority filter - 10\n{output}}}\n}}\n"
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_url_that_curl_downloads_has_a_server() {
+        for (url, host, port) in [
+            ("HTTPS://me:secret@boot.example/a b", "boot.example", 443),
+            ("tftp://10.0.0.2/user-data", "10.0.0.2", 69),
+            ("[fd00::1]:81?a", "fd00::1", 81),
+        ] {
+            assert_eq!(super::server(url), Some((host.to_owned(), port)));
+        }
+    }
 }

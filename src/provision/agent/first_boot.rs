@@ -161,14 +161,14 @@ fn fetch(programs: &[&Program], network: &mut Network) -> Result<Job> {
     if sources.is_empty() {
         return Err("the source of the user data has disappeared".into());
     }
-    let (names, loaded) = read_all(&sources, metadata_url, programs, network)?;
+    let Fetched { names, urls, loaded } = read_all(&sources, metadata_url, programs, network)?;
     let Loaded { mut config, warnings, addresses, instance_id, .. } = loaded;
     if config.needs_addresses() {
         network.start(&config)?;
         config.substitute(&network.addresses(addresses)?);
     }
     let cloud = sources.iter().find_map(source::cloud_name);
-    let record = Record {
+    let mut record = Record {
         sources: names,
         warnings: warnings.iter().map(ToString::to_string).collect(),
         parameters: config.parameters.clone(),
@@ -179,9 +179,27 @@ fn fetch(programs: &[&Program], network: &mut Network) -> Result<Job> {
         has_key: config.key.is_some(),
         cloud: cloud.map(str::to_owned),
         metadata_services: cloud.map(|it| firewall::metadata_services(it, metadata_url)).unwrap_or_default(),
-        servers: sources.iter().filter_map(source::url).filter_map(firewall::socket_address).collect(),
+        servers: Vec::new(),
+        has_guestinfo: sources.contains(&Source::Platform("vmware".into())),
     };
+    for url in &urls {
+        record.servers.extend(download::resolve(url)?);
+        if record.has_key && firewall::socket_address(url).is_none() {
+            record.warnings.push(format!(
+                "containers can read {} if its server's address changes; delete the file or rotate the cluster key",
+                download::request(url).name()
+            ));
+        }
+    }
     Ok(Job { config, record })
+}
+
+struct Fetched {
+    /// The names of the documents.
+    names: Vec<String>,
+    /// The URLs that the firewall protects.
+    urls: Vec<String>,
+    loaded: Loaded,
 }
 
 /// Reads the sources in order. Each download uses the network that the earlier sources describe.
@@ -190,7 +208,7 @@ fn read_all(
     metadata_url: &str,
     programs: &[&Program],
     network: &mut Network,
-) -> Result<(Vec<String>, Loaded)> {
+) -> Result<Fetched> {
     let has_drive = sources.iter().any(|it| matches!(it, Source::Drive(..)));
     let is_replaced = |source: &Source| match source {
         Source::Platform(name) if name == "nocloud" => sources.len() > 1,
@@ -208,9 +226,15 @@ fn read_all(
         documents.extend(source::read(source, metadata_url)?);
     }
     let mut loaded = source::load(&documents, programs, Includes::Skip)?;
+    let mut urls: Vec<String> = sources.iter().filter_map(source::url).map(str::to_owned).collect();
     if loaded.incomplete {
         network.start(&loaded.config)?;
-        loaded = source::load(&documents, programs, Includes::Download)?;
+        let (own_key, mut included) = (loaded.config.key, Vec::new());
+        loaded = source::load(&documents, programs, Includes::Track(&mut included))?;
+        // Otherwise they are often public servers, which containers may need.
+        if loaded.config.key != own_key {
+            urls.append(&mut included);
+        }
     }
-    Ok((documents.into_iter().map(|it| it.name).collect(), loaded))
+    Ok(Fetched { names: documents.into_iter().map(|it| it.name).collect(), urls, loaded })
 }

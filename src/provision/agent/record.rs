@@ -31,8 +31,10 @@ pub struct Record {
     pub(crate) cloud: Option<String>,
     /// The cloud's metadata service.
     pub(crate) metadata_services: Vec<SocketAddr>,
-    /// The servers of the URLs on the kernel command line.
+    /// The servers of the URLs on the kernel command line, and of included files if one has the cluster key.
     pub(crate) servers: Vec<SocketAddr>,
+    /// Whether VMware's guestinfo was a source.
+    pub(crate) has_guestinfo: bool,
 }
 
 impl Record {

@@ -64,6 +64,41 @@ fn cloud_machines_wait_for_valid_user_data_and_form_an_authenticated_cluster() {
     check_apply(&place, &first, &file);
 }
 
+/// Stands in for VMware's tool. The variables are files.
+const RPC_TOOL: &str = r#"#!/bin/sh
+read -r verb name value <<<"$1"
+[ $verb = info-get ] || exec echo "$value" >/etc/$name
+cat /etc/$name 2>/dev/null || { echo 'No value found' >&2; exit 1; }
+"#;
+
+#[test]
+fn guestinfo_is_cleared_and_the_host_of_an_included_key_is_blocked() {
+    let Some(place) = (has_image() && as_root_in_namespaces()).then(|| Place::new(1)) else { return };
+    let (server, files) = (Server::start(GATEWAY), place.path("machine1/files"));
+    let file = format!("#cloud-config\nproa:\n  key: {}\n", place.new_key("key"));
+    server.route("GET /hetzner/v1/userdata", "", &file);
+    let url = server.url.replace(GATEWAY, "boot.test");
+    run(&format!(
+        "mkdir -p '{0}'; cd '{0}'; mkdir -p etc usr/bin; touch usr/bin/vmware-rpctool; chmod +x usr/bin/*
+         printf '127.0.0.1 localhost\\n{GATEWAY} boot.test\\n' >etc/hosts
+         printf '#include\\n{url}/hetzner/v1/userdata\\n' | gzip | base64 -w0 >etc/guestinfo.userdata
+         echo '<Property key=\"guestinfo.userdata\" value=\"old\"/>' >etc/guestinfo.ovfEnv",
+        files.display()
+    ));
+    std::fs::write(files.join("usr/bin/vmware-rpctool"), RPC_TOOL).unwrap();
+    let mut machine = first_boot(&place, 1, "provision.platform=vmware");
+    let check = |machine: &Machine| {
+        machine.wait_for("[ -s /var/lib/proa/key ] && systemctl is-active provision-prepare");
+        assert_eq!(machine.ask("cat /etc/guestinfo.*").trim(), "");
+        check_firewall(machine, &server, [true, false, false, true]);
+    };
+    check(&machine);
+    // As on a real host, the variables are back after a power cycle.
+    machine.power_cut();
+    machine.boot(&place.network);
+    check(&machine);
+}
+
 /// Checks whether root, a user, a container and one with the host's network can read the user data.
 fn check_firewall(machine: &Machine, server: &Server, want: [bool; 4]) {
     machine.wait_for("systemctl is-active docker");

@@ -1,7 +1,7 @@
 //! Reads the documents of each source, and merges them into one configuration.
 
 mod cloud;
-mod vmware;
+pub(crate) mod vmware;
 
 use std::path::Path;
 
@@ -126,22 +126,27 @@ fn collect(
 }
 
 /// The treatment of files that a document includes by URL.
-#[derive(Clone, Copy)]
-pub enum Includes {
+pub enum Includes<'a> {
     /// Leave them out, and mark the result as incomplete.
     Skip,
     /// Download them.
     Download,
+    /// Download them, and collect the URLs that need no proxy.
+    Track(&'a mut Vec<String>),
 }
 
 /// Translates and merges documents. Of two with the same role, the later one takes precedence.
 ///
 /// # Errors
 /// The first invalid document, with the position.
-pub fn load(documents: &[Document], programs: &[&Program], includes: Includes) -> Result<Loaded> {
-    let mut fetch = |remote: &Remote| match includes {
-        Includes::Skip => Ok(None),
-        Includes::Download => download::get(remote, MAX_INPUT_BYTES).map(Some),
+pub fn load(documents: &[Document], programs: &[&Program], mut includes: Includes) -> Result<Loaded> {
+    let mut fetch = |remote: &Remote| {
+        match &mut includes {
+            Includes::Skip => return Ok(None),
+            Includes::Download => {}
+            Includes::Track(urls) => urls.extend(remote.proxy.is_none().then(|| remote.url.clone())),
+        }
+        download::get(remote, MAX_INPUT_BYTES).map(Some)
     };
     let (mut loader, mut documents) = (Loader::new(programs, &mut fetch), Vec::from_iter(documents));
     documents.sort_by_key(|it| it.role);

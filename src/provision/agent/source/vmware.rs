@@ -1,10 +1,17 @@
 //! VMware's guestinfo variables, directly or from the OVF environment.
 
+use std::process::Command;
+
 use quick_xml::{Reader, events::Event};
 
 use super::{Document, Layout, Role, collect};
 use crate::Result;
-use crate::system::{About, read_text};
+use crate::system::{About, run};
+
+const TOOL: &str = "vmware-rpctool";
+const OVF_ENVIRONMENT: &str = "guestinfo.ovfEnv";
+/// The host's response for a variable that is not set.
+const NOT_SET: &str = "No value found";
 
 /// The loader recognizes base64 and gzip, so the `.encoding` variables are not needed.
 const VARIABLES: &Layout = &[
@@ -16,20 +23,38 @@ const VARIABLES: &Layout = &[
 ];
 
 pub fn read() -> Result<Vec<Document>> {
-    if !read_text("/proc/cpuinfo").contains(" hypervisor") {
-        return Err("cannot read VMware's guestinfo: this is not a virtual machine".into());
+    documents(get)
+}
+
+/// Clears the variables with user data, which any process can read from the hypervisor. The host may restore
+/// them when it powers the machine on.
+pub fn clear() -> Result {
+    let names = VARIABLES.iter().filter(|(role, _)| *role != Role::Metadata).map(|(_, name)| *name);
+    let environment = String::from_utf8_lossy(&get(OVF_ENVIRONMENT)?.unwrap_or_default()).into_owned();
+    let has_user_data = names.clone().any(|name| environment.contains(name));
+    for name in names.chain(has_user_data.then_some(OVF_ENVIRONMENT)) {
+        if get(name)?.is_some() {
+            // A value cannot be empty, so it becomes a space.
+            run(&[TOOL, &format!("info-set {name}  ")])?;
+        }
     }
-    let mut backdoor = vmw_backdoor::probe_backdoor_privileged().about("cannot reach the VMware host")?;
-    documents(|name| {
-        backdoor.open_enhanced_chan().and_then(|mut it| it.get_guestinfo(name.as_bytes())).about(name)
-    })
+    Ok(())
+}
+
+fn get(name: &str) -> Result<Option<Vec<u8>>> {
+    let output = Command::new(TOOL).arg(format!("info-get {name}")).output().about(TOOL)?;
+    match String::from_utf8_lossy(&output.stderr).trim() {
+        _ if output.status.success() => Ok(Some(output.stdout).filter(|it| !it.trim_ascii().is_empty())),
+        NOT_SET => Ok(None),
+        cause => Err(format!("cannot read {name} from the VMware host ({}): {cause}", output.status)),
+    }
 }
 
 fn documents(mut get: impl FnMut(&str) -> Result<Option<Vec<u8>>>) -> Result<Vec<Document>> {
-    let environment = get("guestinfo.ovfEnv")?.unwrap_or_default();
-    collect(VARIABLES, "", |name| match get(name)?.filter(|value| !value.is_empty()) {
+    let environment = get(OVF_ENVIRONMENT)?.unwrap_or_default();
+    collect(VARIABLES, "", |name| match get(name)? {
         Some(value) => Ok(Some(value)),
-        None => property(&String::from_utf8_lossy(&environment), name).about("guestinfo.ovfEnv"),
+        None => property(&String::from_utf8_lossy(&environment), name).about(OVF_ENVIRONMENT),
     })
 }
 
