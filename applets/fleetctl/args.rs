@@ -103,6 +103,10 @@ pub enum Command {
     Login(Login),
     /// See [`Logout`].
     Logout(Logout),
+    /// See [`super::moves::MoveUnits`].
+    Move(super::moves::MoveUnits),
+    /// See [`super::moves::Rebalance`].
+    Rebalance(super::moves::Rebalance),
     /// See [`Restart`].
     Restart(Restart),
     /// See [`Rollback`].

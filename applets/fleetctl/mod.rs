@@ -8,6 +8,7 @@ pub(crate) mod exec;
 mod forward;
 mod globals;
 mod machines;
+mod moves;
 mod names;
 mod old_flags;
 mod progress_bar;
@@ -110,6 +111,14 @@ pub enum Error {
         /// What is still there.
         instead: String,
     },
+    /// A partial drain that did not finish.
+    #[error("cannot move all units off machine {machine:.8}: {reason}")]
+    NotMoved {
+        /// Its ID.
+        machine: String,
+        /// The cause.
+        reason: String,
+    },
     /// A command without its units.
     #[error("specify at least one unit")]
     NoUnits,
@@ -197,6 +206,8 @@ fn usage() -> Usage {
         "fleetctl status web.service",
         "fleetctl stop web.service",
         "fleetctl submit web@.service",
+        "fleetctl move web.service",
+        "fleetctl rebalance --dry-run",
         "fleetctl uncordon 4f1d7c02",
         "fleetctl unload web.service",
         "fleetctl verify web.service",
@@ -280,6 +291,8 @@ async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Re
             let waiting = waiting(args.no_block, args.block_attempts);
             machines::drain(remote, &args.machines, &args.reason, waiting).await.map(done)
         }
+        Command::Move(args) => moves::move_units(remote, args).await.map(done).map_err(alone),
+        Command::Rebalance(args) => moves::rebalance(remote, args).await.map(done).map_err(alone),
         Command::Up(args) => services::up(remote, args).await,
         Command::Down(args) => services::down(remote, args).await.map_err(alone),
         Command::Scale(args) => services::scale(remote, args).await.map_err(alone),

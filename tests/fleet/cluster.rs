@@ -132,7 +132,33 @@ fn a_drained_machine_is_emptied_without_a_gap(machine: &Machine, root: &Path) {
     assert_eq!(stderr(&output), "machine ID prefix \"0000\" is ambiguous (2 matches); specify more digits\n");
     assert_eq!(machine.fleetctl_ok(&["uncordon", "self"]), "Uncordoned this machine\n");
     assert_eq!(machine.fleetctl_ok(&["uncordon", "00000002"]), "Uncordoned 00000002.../10.77.0.2\n");
+    units_are_rebalanced_and_moved(machine, root);
     machine.fleetctl_ok(&["destroy", "flow"]);
+}
+
+/// The first machine has `flow` and `pinned`, which is two units more than the second has.
+fn units_are_rebalanced_and_moved(machine: &Machine, root: &Path) {
+    assert_eq!(machine.fleetctl_ok(&["rebalance", "--dry-run"]), "Would move flow.service off 00000001\n");
+    assert_eq!(machine.fleetctl_ok(&["rebalance"]), "Moved flow.service off 00000001\n");
+    let diary = || fs::read_to_string(root.join("flow.diary")).unwrap();
+    wait_until("it has moved without a gap", || diary() == "up\nup\ndown\nup\ndown\n");
+    assert!(machine.fleetctl_ok(&["rebalance"]).starts_with("No movable unit"));
+    assert!(stderr(&machine.fleetctl(&["move", "flow", "pinned"])).contains("cannot move pinned.service"));
+    assert_eq!(machine.fleetctl_ok(&["move", "flow"]), "Moved flow.service off 00000002\n");
+
+    // It can start only once, so the move is cancelled.
+    let path = root.join("once.service").display().to_string();
+    fs::write(&path, format!("[Service]\nExecStartPre=/bin/mkdir {path}.ran\nExecStart=/bin/sleep 100000\n"))
+        .unwrap();
+    machine.fleetctl_ok(&["start", &path]);
+    let output = machine.fleetctl(&["move", "once"]);
+    assert!(
+        !output.status.success() && stderr(&output).contains("once.service stays: it fails"),
+        "{output:?}"
+    );
+    wait_until("it runs only where it was", || is_active_on(machine, "once.service", 2));
+    assert_eq!(machine.fleetctl_ok(&["list-machines", "--no-legend", "--fields=state"]), "ready\nready\n");
+    machine.fleetctl_ok(&["destroy", "once"]);
 }
 
 fn status_is_fetched_from_the_machine_that_has_it(other: &Machine) {

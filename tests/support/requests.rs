@@ -72,7 +72,7 @@ pub fn calls() -> Vec<(&'static str, Value, &'static str)> {
 }
 
 /// Other requests: method, path, and who may send it beside an operator.
-pub const PAGES: [(&str, u16, &str, &str); 17] = [
+pub const PAGES: [(&str, u16, &str, &str); 18] = [
     ("GET", 2379, "/v2/keys/_coreos.com?recursive=true", "viewer"),
     ("PUT", 2379, "/v2/keys/_coreos.com/fleet/job/a?value=x", ""),
     ("DELETE", 2379, "/v2/keys/_coreos.com?recursive=true", ""),
@@ -80,6 +80,7 @@ pub const PAGES: [(&str, u16, &str, &str); 17] = [
     ("DELETE", 2379, "/v2/members/1", ""),
     ("PUT", 2379, "/v2/auth/enable", ""),
     ("GET", 49153, "/fleet/v1/units", "viewer"),
+    ("GET", 49153, "/fleet/v1/moves", "viewer"),
     ("GET", 49153, "/fleet/v1/machines", "viewer"),
     ("GET", 49153, "/fleet/v1/units/a.service/journal", "viewer"),
     ("PUT", 49153, "/fleet/v1/units/a.service", ""),

@@ -7,6 +7,7 @@ mod batch;
 mod exec;
 mod forward;
 mod lists;
+mod moves;
 mod reads;
 mod services;
 
@@ -136,6 +137,8 @@ impl Api {
             Route::State(name) => self.state(&name).await,
             Route::Machines(token) => self.machines(token).await,
             Route::PatchMachines => self.patch_machines(&user, request).await,
+            Route::Moves => self.plan_rebalance().await,
+            Route::Move(name) => self.plan_move(name).await,
             Route::Cordons => Ok(json(StatusCode::OK, &cordon::cordons(&self.read_cordons().await?))),
             Route::Cordon(which) => {
                 let gone = || ApiError::new(404, "machine is not cordoned");

@@ -60,6 +60,10 @@ pub enum Route {
     PutCordon(Which),
     /// `DELETE /cordons/MACHINE`.
     DeleteCordon(Which),
+    /// `GET /moves`: the plan for rebalancing.
+    Moves,
+    /// `GET /moves/UNIT`: the plan for moving one unit.
+    Move(UnitName),
     /// Services, volumes and secrets.
     Service(ServiceRoute),
 }
@@ -118,13 +122,15 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
         (["state", name], &Method::GET) => Ok(Route::State((*name).to_owned())),
         (["machines"], &Method::GET) => Ok(Route::Machines(only_token(&query)?)),
         (["machines"], &Method::PATCH) => Ok(Route::PatchMachines),
+        (["moves"], &Method::GET) => Ok(Route::Moves),
+        (["moves", name], &Method::GET) => Ok(Route::Move(unit(name)?)),
         (["cordons"], &Method::GET) => Ok(Route::Cordons),
         (["cordons", machine], &Method::GET) => Ok(Route::Cordon(which(machine)?)),
         (["cordons", machine], &Method::PUT) => Ok(Route::PutCordon(which(machine)?)),
         (["cordons", machine], &Method::DELETE) => Ok(Route::DeleteCordon(which(machine)?)),
         (
-            ["units" | "state" | "machines" | "cordons" | "discovery" | "lookup"]
-            | ["units" | "state" | "cordons", _]
+            ["units" | "state" | "machines" | "cordons" | "discovery" | "lookup" | "moves"]
+            | ["units" | "state" | "cordons" | "moves", _]
             | ["units", _, "journal" | "status" | "restart" | "exec"],
             _,
         ) => {

@@ -306,7 +306,7 @@ pub(crate) fn describe(
     let is_global = asks.is_some_and(|asks| asks.global);
     // A global unit is on many machines; fleet names none.
     // One that is handed over is where it is to stay.
-    let staying = cluster.machines_of(name).find(|machine| !cluster.is_draining(*machine));
+    let staying = cluster.machines_of(name).find(|machine| !cluster.is_evicted(name, *machine));
     let machine = staying.or_else(|| cluster.machines_of(name).next()).filter(|_| !is_global);
     let states = cluster.states().get(name);
     let state = machine.and_then(|machine| states?.get(&machine));

@@ -308,6 +308,11 @@ impl Cluster {
         self.cordons.get(&machine).is_some_and(|cordon| cordon.drain)
     }
 
+    /// Whether a full or partial drain of a machine applies to a unit.
+    pub fn is_evicted(&self, unit: &UnitName, machine: MachineId) -> bool {
+        self.cordons.get(&machine).is_some_and(|cordon| cordon.drain || cordon.evict.contains(unit))
+    }
+
     /// Why a machine that is alive cannot run units.
     pub fn degradation(&self, machine: MachineId) -> Option<&Degradation> {
         self.machines.get(&machine)?.as_ref()?.degraded.as_ref()

@@ -23,7 +23,7 @@ pub struct Cordon {
     /// What was asked for.
     #[serde(flatten)]
     pub record: CordonRecord,
-    /// The units that are still there, except global and pinned ones: they stay.
+    /// The units that are still there, except global and pinned ones, and those that a partial drain spares.
     pub remaining: Vec<Remaining>,
     /// The effect of a reboot now; only during a drain, and not in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,7 +50,8 @@ pub fn cordon(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
 
 fn summary(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     let record = cluster.cordons().get(&machine)?.clone();
-    let stuck = if record.drain { reasons(cluster) } else { Default::default() };
+    let is_partial = !record.evict.is_empty();
+    let stuck = if record.drain || is_partial { reasons(cluster) } else { Default::default() };
     let units = cluster.schedule().get(&machine).into_iter().flatten();
     let is_global = |name| {
         let asks = cluster.units().get(name).and_then(|unit| unit.requirements.as_ref().ok());
@@ -66,6 +67,7 @@ fn summary(cluster: &Cluster, machine: MachineId) -> Option<Cordon> {
     };
     let remaining = units
         .filter(|(name, _)| !is_global(*name) && !stays_in_drain(cluster, name))
+        .filter(|(name, _)| !is_partial || cluster.is_evicted(name, machine))
         .map(|(name, _)| Remaining { name: name.to_string(), reason: reason(name).unwrap_or_default() });
     Some(Cordon { machine_id: machine.to_string(), record, remaining: remaining.collect(), disruption: None })
 }

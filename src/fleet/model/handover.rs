@@ -46,7 +46,10 @@ pub(crate) struct Pair {
 pub(crate) fn pairs(cluster: &Cluster) -> BTreeMap<&UnitName, Pair> {
     let mut found = BTreeMap::new();
     let is_alive = |machine: &MachineId| cluster.machines().contains_key(machine);
-    let drained = cluster.cordons().iter().filter(|(id, cordon)| cordon.drain && is_alive(id));
+    let drained = cluster
+        .cordons()
+        .iter()
+        .filter(|(id, cordon)| (cordon.drain || !cordon.evict.is_empty()) && is_alive(id));
     for name in drained.flat_map(|(id, _)| cluster.units_on(*id)) {
         if found.contains_key(name) || !takes_part(cluster, name) {
             continue;
@@ -54,9 +57,9 @@ pub(crate) fn pairs(cluster: &Cluster) -> BTreeMap<&UnitName, Pair> {
         let came = |machine: &MachineId| came_at(cluster, name, *machine);
         let mut machines: Vec<MachineId> = cluster.machines_of(name).filter(is_alive).collect();
         machines.sort_by_key(|machine| (came(machine), *machine));
-        let stays = machines.iter().find(|machine| !cluster.is_draining(**machine)).or(machines.last());
+        let stays = machines.iter().find(|machine| !cluster.is_evicted(name, **machine)).or(machines.last());
         let Some(&to) = stays else { continue };
-        let leaves = machines.iter().find(|machine| **machine != to && cluster.is_draining(**machine));
+        let leaves = machines.iter().find(|machine| **machine != to && cluster.is_evicted(name, **machine));
         if let Some(&from) = leaves {
             found.insert(name, Pair { from, to });
         }

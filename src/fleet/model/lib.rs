@@ -23,6 +23,7 @@ pub mod health;
 mod layout;
 pub mod lookup;
 mod loss;
+pub mod moves;
 pub mod planner;
 pub mod quadlet;
 pub mod registry;

@@ -250,6 +250,9 @@ pub struct CordonRecord {
     /// Whether a person's cordon without `drain` was here before, and comes back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep: bool,
+    /// The units that leave even without `drain`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub evict: BTreeSet<UnitName>,
 }
 
 /// What systemd says about a unit on one machine. Unit and machine are the key.

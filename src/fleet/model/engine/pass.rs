@@ -190,7 +190,7 @@ impl<'a> Pass<'a> {
         // A machine whose record is garbage is alive: let it be.
         self.world.layout.usable.get(&machine)?;
         let drained =
-            || (self.cluster.is_draining(machine) && self.is_ordinary(name)).then_some(Why::Drained);
+            || (self.cluster.is_evicted(name, machine) && self.is_ordinary(name)).then_some(Why::Drained);
         let returned = || {
             let is_listed = self.cluster.degradation(machine)?.returned.contains(name.as_str());
             (is_listed && self.is_ordinary(name)).then_some(Why::Returned)

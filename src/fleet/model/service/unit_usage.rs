@@ -94,6 +94,11 @@ impl Usage {
     }
 }
 
+/// A volume or directory that a unit writes to.
+pub(crate) fn local_data(file: &UnitFile) -> Option<String> {
+    Usage::of(file).written.pop_first()
+}
+
 /// The warnings of `fleetctl start` and `load` about a plain unit.
 pub fn warnings(name: &UnitName, file: &UnitFile) -> Vec<String> {
     let Ok(asks) = Requirements::of(name, file) else { return Vec::new() };
@@ -102,7 +107,7 @@ pub fn warnings(name: &UnitName, file: &UnitFile) -> Vec<String> {
         .map(|option| format!("Unit {name} has {option}=, which has an effect only with fleetctl up."))
         .collect();
     let can_move = !asks.pin && !asks.global && asks.machine_id.is_none();
-    if let Some(source) = Usage::of(file).written.first().filter(|_| can_move) {
+    if let Some(source) = local_data(file).filter(|_| can_move) {
         warnings.push(format!(
             "Unit {name} writes to the volume {source}, but can move to another machine without that data. To \
              keep it with its data, add Pin=true to its [X-Fleet] section."

@@ -65,6 +65,7 @@ enum Change {
     Join(u128, &'static str),
     Partition(u128),
     Cordon(u128, bool),
+    Evict(u128, u8),
     Uncordon(u128),
     Degrade(u128, u8),
     Reboot(u128),
@@ -90,6 +91,7 @@ fn change() -> impl Strategy<Value = Change> {
         5 => (machine(), select(&["1", "2"][..])).prop_map(|(m, k)| Change::Join(m, k)),
         3 => machine().prop_map(Change::Partition),
         2 => (machine(), any::<bool>()).prop_map(|(m, drain)| Change::Cordon(m, drain)),
+        2 => (machine(), unit()).prop_map(|(m, u)| Change::Evict(m, u)),
         2 => machine().prop_map(Change::Uncordon),
         1 => (machine(), unit()).prop_map(|(m, u)| Change::Degrade(m, u)),
         1 => machine().prop_map(Change::Reboot),
@@ -124,6 +126,9 @@ fn make(world: &mut Simulation, change: &Change) {
         Change::Join(number, value) => store.add_machine(number, &[("k", value)]),
         Change::Partition(number) => world.partition(number),
         Change::Cordon(number, drain) => store.cordon(number, drain),
+        Change::Evict(number, last) => {
+            store.evict(number, (0..=last).map(|it| crate::store::name(&format!("u{it}"))))
+        }
         Change::Uncordon(number) => store.uncordon(number),
         Change::Degrade(number, unit) => store.edit_machine(number, |it| {
             it.degraded =

@@ -9,6 +9,7 @@ mod engine;
 mod files;
 mod health;
 mod incremental;
+mod moves;
 mod orders;
 mod recovery;
 mod services;

@@ -128,6 +128,11 @@ impl Store {
         assert!(self.commit(&txn::cordon(machine(number), &record)));
     }
 
+    pub fn evict(&mut self, number: u128, units: impl IntoIterator<Item = UnitName>) {
+        let record = CordonRecord { evict: units.into_iter().collect(), ..CordonRecord::default() };
+        assert!(self.commit(&txn::cordon(machine(number), &record)));
+    }
+
     pub fn uncordon(&mut self, number: u128) {
         assert!(self.commit(&txn::uncordon(machine(number))));
     }
