@@ -72,6 +72,9 @@ pub fn read(value: &str) -> Result<Option<IpWord<'_>>, String> {
     let fields = fields(value);
     let field = |number: usize| fields.get(number).copied().unwrap_or_default();
     let is_address = field(0).parse::<IpAddr>().is_ok();
+    if !is_address && field(0).contains('.') && !field(0).contains(char::is_alphabetic) {
+        return Err(format!("{:?} is not an IP address; {RIGHT}", field(0)));
+    }
     if fields.len() == 1 && !is_address {
         return match mode(value)? {
             Some(Asks::Dhcp4) => Ok(None),
