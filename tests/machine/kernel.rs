@@ -58,6 +58,13 @@ fn important_options_are_as_in_debian_and_no_requested_option_is_dropped() {
 fn boot(directory: &Path, parameters: &str, arguments: &str) -> Machine {
     let image = Image::open(&image_dir()).unwrap();
     let disk = stick(&image, directory, &format!("proa.autologin=ttyS0 proa.ntp=false {parameters}"));
+    // Otherwise the kernel's log scrolls the messages of /init off the screen.
+    proa_test_support::namespaces::run(&format!(
+        "cd '{}'; mtype -i '{1}@@1M' ::/syslinux/syslinux.cfg | sed 's/^APPEND/& quiet/' >syslinux.cfg
+         mcopy -o -i '{1}@@1M' syslinux.cfg ::/syslinux",
+        directory.display(),
+        disk.display()
+    ));
     let drive = format!("file={},if=none,id=disk,format=raw,cache=unsafe", disk.display());
     let arguments: Vec<&str> = ["-drive", &drive].into_iter().chain(arguments.split_whitespace()).collect();
     let mut machine = Machine::with(Accel::find(&image, directory).unwrap(), &[], &disk, &[], &arguments);
@@ -74,7 +81,8 @@ fn it_boots_from_each_disk_controller() {
     #[rustfmt::skip]
     let controllers = [
         ("sym53c8xx",    "lsi53c895a -device scsi-hd"),
-        ("mptsas",       "mptsas1068 -device scsi-hd"),
+        // Linux ignores a SAS disk without an address.
+        ("mptsas",       "mptsas1068 -device scsi-hd,wwn=0x5000000000000001"),
         ("vmw_pvscsi",   "pvscsi -device scsi-hd"),
         ("megaraid_sas", "megasas -device scsi-hd"),
         ("nvme",         "nvme,serial=1"),
@@ -102,7 +110,8 @@ fn interfaces_are_selected_by_mac_address_and_messages_reach_the_screen() {
     }
     let directory = tempfile::tempdir().unwrap();
     let parameters = "ifname=lan0:02:00:00:00:00:02 proa.interface=02:00:00:00:00:02 vlan=wrong bond=bond0:eth0 \
-                      ip=10.1.0.5:::24::bond0:off ip=10.2.0.5:::24:node1:02-00-00-00-00-02:off";
+                      ip=10.1.0.5:::24::bond0:off ip=10.2.0.5:::24:node1:02-00-00-00-00-02:off \
+                      etcd.discovery=lan://test?size=1";
     let nic = |number| {
         format!(
             "-netdev user,id=n{number},restrict=on -device virtio-net-pci,netdev=n{number},mac=02:00:00:00:00:0{number}"
