@@ -29,5 +29,21 @@ fn one_of(value: &str, names: &[&str]) -> Result<(), String> {
 }
 
 fn metadata_url(value: &str) -> Result<(), String> {
-    crate::firewall::socket_address(value).map(drop).ok_or("expected http://IP-ADDRESS[:PORT]".into())
+    let is_http =
+        value.parse::<http::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    crate::firewall::socket_address(value)
+        .filter(|_| is_http)
+        .map(drop)
+        .ok_or("expected http://IP-ADDRESS[:PORT]".into())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_metadata_url_needs_http_and_an_ip_address() {
+        assert_eq!(super::metadata_url("http://127.0.0.1:81"), Ok(()));
+        for url in ["tftp://127.0.0.1", "127.0.0.1", "http://metadata.test"] {
+            assert!(super::metadata_url(url).is_err(), "{url}");
+        }
+    }
 }
