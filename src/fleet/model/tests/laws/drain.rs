@@ -15,11 +15,16 @@ fn settled(units: &[(&str, &str)]) -> (Store, Revision, Memory) {
         store.add_unit(unit, x_fleet, Launched);
     }
     let memory = run(&mut store, leader, &Memory::default(), 0).memory;
+    report_all(&mut store);
+    (store, leader, memory)
+}
+
+/// Reports every unit as active wherever it is scheduled.
+pub fn report_all(store: &mut Store) {
     for place in store.places().split_whitespace() {
         let (unit, number) = place.rsplit_once('@').unwrap();
         store.report(unit, number.parse().unwrap(), "active");
     }
-    (store, leader, memory)
 }
 
 fn whys(plan: &Plan) -> Vec<&Why> {

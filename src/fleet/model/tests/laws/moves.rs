@@ -4,15 +4,9 @@ use proa_fleet_model::engine::Memory;
 use proa_fleet_model::moves::{of_unit, rebalance};
 use proa_fleet_model::registry::{DesiredState::Launched, Revision};
 
+use crate::drain::report_all;
 use crate::engine::{run, three_machines};
 use crate::store::{Store, name};
-
-fn report_all(store: &mut Store) {
-    for place in store.places().split_whitespace() {
-        let (unit, number) = place.rsplit_once('@').unwrap();
-        store.report(unit, number.parse().unwrap(), "active");
-    }
-}
 
 /// Three machines, of which the first runs all units.
 fn crowded(units: &[(&str, &str)]) -> (Store, Revision) {
