@@ -41,14 +41,23 @@ async fn request<T: DeserializeOwned>(
     path: &str,
     body: Option<Vec<u8>>,
 ) -> Result<T, Error> {
-    remote.json(method, &format!("/fleet/v1/{path}"), body).await.map_err(|error| match error {
-        remote::Error::Refused { status: StatusCode::NOT_FOUND, message: text }
-            if text.starts_with("no such path") =>
-        {
-            message("this fleetd does not support services; update its machine, or use another endpoint")
-        }
-        other => other.into(),
-    })
+    let result = remote.json(method, &format!("/fleet/v1/{path}"), body).await;
+    if result.as_ref().is_err_and(is_not_found) && lacks_services(remote).await {
+        return Err(message(
+            "this fleetd does not support services; update its machine, or use another endpoint",
+        ));
+    }
+    Ok(result?)
+}
+
+fn is_not_found(error: &remote::Error) -> bool {
+    matches!(error, remote::Error::Refused { status: StatusCode::NOT_FOUND, .. })
+}
+
+/// Whether fleetd predates services. Later releases return a list for any name, even if it is empty.
+async fn lacks_services(remote: &Remote) -> bool {
+    let list = remote.json::<Vec<ServiceStatus>>(Method::GET, "/fleet/v1/services?name=probe", None).await;
+    list.as_ref().is_err_and(is_not_found)
 }
 
 /// Sends a request that changes services, and prints its report.
@@ -232,4 +241,35 @@ pub async fn down(remote: &Remote, args: &Down) -> Result<u8, Error> {
     }
     println!("Removed {name}");
     Ok(kept.iter().any(|volume| volume.deleting).into())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::os::unix::net::UnixListener;
+
+    use proa_fleet_daemon::client::Endpoint;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn status_codes_distinguish_an_old_fleetd_from_a_missing_service() {
+        let missing = (404, r#"{"error":{"code":404,"message":"any text"}}"#);
+        for (list, want) in [(missing, "does not support services"), ((200, "[]"), "any text")] {
+            let dir = tempfile::tempdir().unwrap();
+            let socket = dir.path().join("socket");
+            let listener = UnixListener::bind(&socket).unwrap();
+            std::thread::spawn(move || {
+                for (status, body) in [missing, list] {
+                    let (mut stream, _) = listener.accept().unwrap();
+                    BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
+                    write!(stream, "HTTP/1.1 {status} \r\nConnection: close\r\n\r\n{body}").unwrap();
+                }
+            });
+            let remote = Remote::new(vec![Endpoint::socket(socket)], None);
+            let error = request::<()>(&remote, Method::DELETE, "stacks/web", None).await.unwrap_err();
+            assert!(error.to_string().contains(want), "{error}");
+        }
+    }
 }
