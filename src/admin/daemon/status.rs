@@ -8,7 +8,7 @@ use proa_admin_client::{Result, now_unix_ms, random_id, wire};
 use proa_admin_model::redact::redact;
 use proa_admin_model::status::{Bootstrap, Hello, Member, Status, Store, Update};
 use proa_base::settings::Settings;
-use proa_etcd_api::etcdserverpb::{MemberListRequest, StatusRequest};
+use proa_etcd_api::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use proa_etcd_server::config::unauthenticated_ports;
 use proa_fleet_model::registry::{Key, MachineRecord};
 use proa_key::ClusterKey;
@@ -40,7 +40,7 @@ pub async fn status(daemon: &Daemon) -> Status {
     let time_unix_ms = now_unix_ms();
     let (registration, member, members, daemons, update, is_proven) = tokio::join!(
         probe(registration(daemon)),
-        member(daemon),
+        member_status(daemon),
         probe(members(daemon)),
         probe(stopped_daemons()),
         update(daemon),
@@ -59,9 +59,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         problems = vec!["provisioning failed; see proactl config show user-data".into()];
     }
     let has_data = daemon.has_member_data();
-    if has_data
-        && member.as_ref().is_none_or(|member| member.errors.iter().any(|error| error.contains("no leader")))
-    {
+    if has_data && !has_leader(member.as_ref()) {
         problems.push("the local member is not connected to a leader".into());
     }
     let keys = read_keys(&daemon.key_file).ok();
@@ -80,7 +78,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         store: Store {
             has_quorum: registration.is_ok(),
             has_data,
-            member,
+            member: member.and_then(describe_member),
             members: members.unwrap_or_default(),
             bootstrap,
         },
@@ -114,8 +112,19 @@ async fn registration(daemon: &Daemon) -> Result<Option<MachineRecord>> {
 
 /// The local member. A machine without data only relays to another one.
 pub async fn member(daemon: &Daemon) -> Option<Member> {
+    describe_member(member_status(daemon).await?)
+}
+
+async fn member_status(daemon: &Daemon) -> Option<StatusResponse> {
     let fleet = daemon.fleet().ok().filter(|_| daemon.has_member_data())?;
-    let status = probe(fleet.reconnect().ok()?.status(StatusRequest {})).await.ok()?;
+    probe(fleet.reconnect().ok()?.status(StatusRequest {})).await.ok()
+}
+
+fn has_leader(status: Option<&StatusResponse>) -> bool {
+    status.is_some_and(|status| status.leader != 0)
+}
+
+fn describe_member(status: StatusResponse) -> Option<Member> {
     let header = status.header?;
     Some(Member {
         id: format!("{:x}", header.member_id),
@@ -174,5 +183,19 @@ pub async fn update(daemon: &Daemon) -> Update {
         reboots: strategy != "off"
             && daemon.update_setting("reboot-window-start").is_empty()
             && (!strategy.is_empty() || !matches!(server, "" | "disabled")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leader_id_decides_whether_a_member_has_a_leader() {
+        let status =
+            |leader, error: &str| StatusResponse { leader, errors: vec![error.into()], ..Default::default() };
+        assert!(has_leader(Some(&status(7, "no leader"))));
+        assert!(!has_leader(Some(&status(0, "any text"))));
+        assert!(!has_leader(None));
     }
 }
