@@ -263,3 +263,12 @@ fn later_inputs_take_precedence_and_a_bad_one_adds_nothing() {
     assert_eq!(loaded.config.users["ops"].ssh_keys, ["first"]);
     assert_eq!(loaded.config.parameters, ["proa.timezone=UTC"]);
 }
+
+#[test]
+fn obsolete_fleet_settings_are_reported_and_not_set() {
+    for name in ["verify_units", "authorized_keys_file", "enable_grpc"] {
+        let loaded = load(cloud_config(&format!("coreos: {{fleet: {{{name}: true}}}}"))).unwrap();
+        assert_warnings(&loaded, &["it is obsolete"]);
+        assert!(loaded.config.parameters.is_empty(), "{name}");
+    }
+}

@@ -97,9 +97,9 @@ pub const PROGRAM: Program = Program {
         switch("disable-engine", "false", "never run the scheduler on this machine", checks::boolean),
         switch("disable-watches", "false", "poll the store instead of watching it", checks::boolean),
         // No meaning here; files of the original's users have them.
-        switch("verify-units", "false", "accepted for compatibility and ignored", checks::any),
-        setting("authorized-keys-file", "", "accepted for compatibility and ignored", checks::any),
-        switch("enable-grpc", "false", "accepted for compatibility and ignored", checks::any),
+        switch("verify-units", "false", "accepted, without effect: it is obsolete", checks::any),
+        setting("authorized-keys-file", "", "accepted, without effect: it is obsolete", checks::any),
+        switch("enable-grpc", "false", "accepted, without effect: it is obsolete", checks::any),
         setting("etcd-username", "", "must be empty; fleetd authenticates with etcd-certfile", no_name),
         setting("etcd-password", "", "must be empty; fleetd does not use password authentication", no_name),
     ],

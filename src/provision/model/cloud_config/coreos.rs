@@ -57,9 +57,7 @@ fn setting(builder: &mut Builder, field: &Field, namespace: &str, name: &str, va
         field.ignore(&format!("Proa has no setting {namespace}.{name}"));
         return Ok(());
     };
-    if let Some(reason) =
-        setting.without_effect().or(setting.help.ends_with("and ignored").then_some("it is obsolete"))
-    {
+    if let Some(reason) = setting.without_effect() {
         field.ignore(reason);
         return Ok(());
     }
