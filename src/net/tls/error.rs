@@ -64,40 +64,45 @@ pub enum TlsError {
     Setting(String),
 }
 
-/// What is said of who answers a handshake with something else.
-const NO_TLS: &str = "the server does not use TLS; try an http:// URL";
+/// A handshake failure for which rustls has no helpful message.
+#[derive(Debug, thiserror::Error)]
+enum HandshakeError {
+    #[error("the server does not use TLS; try an http:// URL")]
+    NoTls,
+    #[error("invalid peer certificate: {0}")]
+    Certificate(Refusal),
+}
+
+fn inner<E: std::error::Error + 'static>(error: &io::Error) -> Option<&E> {
+    error.get_ref()?.downcast_ref()
+}
 
 /// Whether a handshake failed as it does with who knows nothing of TLS.
 pub(super) fn speaks_no_tls(error: &io::Error) -> bool {
     let has_ended = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
-    has_ended || error.to_string() == NO_TLS
+    has_ended || matches!(inner(error), Some(HandshakeError::NoTls))
 }
 
 /// The same error with what would be right, if that is known.
 pub(super) fn explained(error: io::Error) -> io::Error {
-    let words = error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(explain);
-    words.map_or(error, |(kind, words)| io::Error::new(kind, words))
+    let cause = inner(&error).and_then(explain);
+    cause.map_or(error, |cause| io::Error::new(io::ErrorKind::InvalidData, cause))
 }
 
-fn explain(error: &rustls::Error) -> Option<(io::ErrorKind, String)> {
+fn explain(error: &rustls::Error) -> Option<HandshakeError> {
     match error {
         Error::InvalidCertificate(CertificateError::Other(OtherError(inner))) => {
-            let refusal: &Refusal = inner.downcast_ref()?;
-            Some((io::ErrorKind::InvalidData, format!("invalid peer certificate: {refusal}")))
+            inner.downcast_ref().cloned().map(HandshakeError::Certificate)
         }
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            Some((io::ErrorKind::InvalidData, NO_TLS.to_owned()))
-        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(HandshakeError::NoTls),
         _ => None,
     }
 }
 
 /// Whether a connection failed because the other end's certificate is of no trusted CA.
 pub fn is_untrusted(error: &io::Error) -> bool {
-    let text = error.to_string();
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
-    matches!(inner, Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
-        || text.ends_with(&Refusal::StrangersCa.to_string())
+    matches!(inner(error), Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
+        || matches!(inner(error), Some(HandshakeError::Certificate(Refusal::StrangersCa)))
 }
 
 /// What went wrong with a connection, in the words that those of etcd's members have
@@ -110,7 +115,7 @@ pub fn in_words(error: &io::Error) -> String {
         Some(_) | None if error.kind() == io::ErrorKind::UnexpectedEof => {
             return "the peer closed the connection".to_owned();
         }
-        Some(error) => return explain(error).map_or_else(|| error.to_string(), |(_, words)| words),
+        Some(error) => return explain(error).map_or_else(|| error.to_string(), |cause| cause.to_string()),
         None => return error.to_string(),
     };
     let mut words = String::new();
@@ -142,5 +147,20 @@ mod tests {
         }
         assert_eq!(of(Error::DecryptError), Error::DecryptError.to_string());
         assert_eq!(in_words(&io::Error::other("no way")), "no way");
+    }
+
+    #[test]
+    fn handshake_failures_are_recognized_by_type() {
+        let kinds = |error: &io::Error| (speaks_no_tls(error), is_untrusted(error));
+        let cases: [(Error, _); 3] = [
+            (InvalidMessage::InvalidContentType.into(), (true, false)),
+            (Refusal::StrangersCa.into(), (false, true)),
+            (CertificateError::UnknownIssuer.into(), (false, true)),
+        ];
+        for (cause, want) in cases {
+            let error = explained(io::Error::other(cause));
+            assert_eq!(kinds(&error), want, "{error}");
+            assert_eq!(kinds(&io::Error::other(error.to_string())), (false, false), "{error}");
+        }
     }
 }
