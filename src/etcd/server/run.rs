@@ -11,7 +11,7 @@ use proa_etcd_api::mvccpb::Event;
 use proa_etcd_api::url::{self, Address, is_on_network};
 use proa_etcd_member::log_dir::{self, LogDirError};
 use proa_etcd_member::node::{
-    Bootstrap, EventSink, Node, NodeConfig, NodeError, REMOVED, follow_leaders, is_member,
+    Bootstrap, EventSink, Node, NodeConfig, NodeError, StopReason, follow_leaders, is_member,
 };
 use proa_etcd_member::watch::hub::{self, Hub};
 use proa_net::host;
@@ -283,10 +283,10 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         }
         stopped = status.wait_for(|status| status.stopped.is_some()) => {
             let why = stopped.ok().and_then(|status| status.stopped.clone());
-            if let Some(lan) = lan.filter(|_| why.as_deref() == Some(REMOVED)) {
+            if let Some(lan) = lan.filter(|_| why == Some(StopReason::Removed)) {
                 replacement::record_removal(&lan, node.now().cluster_id)?;
             }
-            Err(RunError::Stopped(why.unwrap_or_else(|| "the raft node exited".into())))
+            Err(RunError::Stopped(why.map_or("the raft node exited".into(), |why| why.to_string().into())))
         }
     }
 }

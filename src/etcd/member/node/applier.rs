@@ -272,7 +272,7 @@ impl<S: Storage> Applier<S> {
     pub(super) fn publish_members(&self) {
         match proa_etcd_store::members(&self.database().snapshot()) {
             Ok(members) => *lock(&self.shared.members) = members,
-            Err(error) => self.shared.fail(&error.to_string()),
+            Err(error) => self.shared.fail(super::StopReason::Failed(error.to_string())),
         }
     }
 

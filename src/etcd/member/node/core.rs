@@ -248,7 +248,7 @@ impl Core {
             }
             Incoming::Question { question, source, reply } => self.on_stranger(question, source, reply),
             Incoming::Removed => {
-                self.shared.fail(super::REMOVED);
+                self.shared.fail(super::StopReason::Removed);
                 return false;
             }
         }
@@ -279,7 +279,7 @@ impl Core {
             return true;
         }
         let stepped = self.replica.step(message);
-        stepped.inspect_err(|broken| self.shared.fail(&broken.to_string())).is_ok()
+        stepped.inspect_err(|broken| self.shared.fail(super::StopReason::Failed(broken.to_string()))).is_ok()
     }
 
     fn on_synced(&mut self, number: u64, installed: Option<Installed>) {
@@ -343,7 +343,7 @@ impl Core {
             self.publish_myself();
         }
         if self.state.farewell.is_some_and(|end| self.state.ticks >= end) {
-            self.shared.fail(super::REMOVED);
+            self.shared.fail(super::StopReason::Removed);
             return false;
         }
         true

@@ -71,6 +71,6 @@ pub use proa_etcd_replica::health::{DiskSpace, Fault, Health};
 pub use restore::{NewMember, create_from, create_stranger};
 pub use standby::ReplacementPolicy;
 pub use types::{
-    Answerer, AuthStamp, Bootstrap, EventSink, MemberChange, MembersChanged, NodeConfig, REMOVED, ReadView,
-    Status, TokenGranted, TokenSink, V2Applied, V2Sink,
+    Answerer, AuthStamp, Bootstrap, EventSink, MemberChange, MembersChanged, NodeConfig, ReadView, Status,
+    StopReason, TokenGranted, TokenSink, V2Applied, V2Sink,
 };

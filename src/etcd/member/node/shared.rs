@@ -135,13 +135,13 @@ impl ViewCell {
 
 impl Shared {
     /// The member is over: says why and lets every waiter go.
-    pub(super) fn fail(&self, why: &str) {
+    pub(super) fn fail(&self, why: super::StopReason) {
         tracing::error!("{why}");
         self.is_ending.store(true, Ordering::Relaxed);
         self.status.send_modify(|status| {
             status.is_leader = false;
             status.leader_id = 0;
-            status.stopped.get_or_insert_with(|| why.into());
+            status.stopped.get_or_insert(why);
         });
         self.release_waiters();
         // The threads end; the handle stays usable for its last words.

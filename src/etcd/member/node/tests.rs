@@ -326,7 +326,7 @@ async fn a_removed_member_stops_and_says_so() {
     let mut status = cluster.node(gone).status();
     let waited = tokio::time::timeout(PATIENCE, status.wait_for(|status| status.stopped.is_some())).await;
     let why = waited.unwrap().unwrap().stopped.clone().unwrap();
-    assert!(why.contains("was removed"), "{why}");
+    assert_eq!(why, super::StopReason::Removed);
     write(cluster.node(leader), "still", "here").await;
 }
 

@@ -14,9 +14,16 @@ use crate::database::StoredView;
 use proa_net::listener::Listen;
 use proa_net::tls::server::PeerTls;
 
-/// The value of [`Status::stopped`] after a removal.
-pub const REMOVED: &str =
-    "this member was removed from the cluster; its data directory can no longer be used";
+/// Why a member stopped permanently.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StopReason {
+    /// It is no longer a member.
+    #[error("this member was removed from the cluster; its data directory can no longer be used")]
+    Removed,
+    /// Raft or the state machine failed.
+    #[error("{0}")]
+    Failed(String),
+}
 
 /// What one member is started with.
 #[derive(Clone, Debug)]
@@ -121,7 +128,7 @@ pub struct Status {
     /// The state of its disk.
     pub health: Health,
     /// Why this member stopped for good; the process must end.
-    pub stopped: Option<Arc<str>>,
+    pub stopped: Option<StopReason>,
 }
 
 impl Status {

@@ -321,7 +321,7 @@ impl World {
         let process = self.machines[at].process.as_ref().expect("it just ran");
         let why = process.shared.status.borrow().stopped.clone();
         match why {
-            Some(why) if why.contains("was removed") => {
+            Some(why @ crate::node::StopReason::Removed) => {
                 self.note(|| format!("m{at} ends: {why}"));
                 self.end_process(at);
                 self.machines[at].wipe(self.planted);
