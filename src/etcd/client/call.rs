@@ -67,7 +67,7 @@ impl Caller {
             };
             self.members.leave(number);
             // A member closes idle connections, and all of them when its key changes. That costs no attempt.
-            let was_closed = matches!(&error, Error::Unavailable { sent: false, text } if text.ends_with("connection closed"));
+            let was_closed = matches!(error, Error::Unavailable { closed: true, .. });
             if was_closed && std::mem::take(&mut may_reconnect) {
                 continue;
             }

@@ -26,6 +26,8 @@ pub enum Error {
         /// Whether a member may have carried the request out all the same:
         /// a write with `sent` is neither known to be done nor to be undone.
         sent: bool,
+        /// Whether an established connection was closed before the request was sent on it.
+        closed: bool,
     },
     /// The store answered, and the answer is no. Repeating changes nothing.
     #[error("{text}")]
@@ -50,7 +52,7 @@ impl Error {
     /// to follow: that was never sent.
     pub(crate) fn before_the_request(self) -> Self {
         match self {
-            Self::Unavailable { text, .. } => Self::Unavailable { text, sent: false },
+            Self::Unavailable { text, closed, .. } => Self::Unavailable { text, sent: false, closed },
             other => other,
         }
     }
@@ -66,17 +68,12 @@ impl Error {
 /// A status that has a source was made on this side, by the transport; one
 /// without came from the member.
 pub(crate) fn classify(status: Status) -> Error {
-    if was_never_sent(&status) {
-        return Error::Unavailable { text: chain(&status), sent: false };
-    }
+    let unavailable = |sent| Error::Unavailable { text: chain(&status), sent, closed: was_closed(&status) };
     match status.code() {
-        Code::Unavailable if is_degraded(status.message()) => {
-            Error::Unavailable { text: chain(&status), sent: false }
-        }
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
-            Error::Unavailable { text: chain(&status), sent: true }
-        }
-        _ if status.source().is_some() => Error::Unavailable { text: chain(&status), sent: true },
+        _ if was_never_sent(&status) => unavailable(false),
+        Code::Unavailable if is_degraded(status.message()) => unavailable(false),
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => unavailable(true),
+        _ if status.source().is_some() => unavailable(true),
         code => Error::Refused { code, text: status.message().to_owned() },
     }
 }
@@ -86,21 +83,21 @@ pub(crate) fn is_degraded(text: &str) -> bool {
     text.starts_with(proa_etcd_api::EtcdError::Degraded.text())
 }
 
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(status.source(), |&error| error.source())
+}
+
+/// Source: hyper cancels the requests that are queued on a connection when it closes (`client/dispatch.rs`).
+fn was_closed(status: &Status) -> bool {
+    causes(status).any(|error| error.downcast_ref().is_some_and(hyper::Error::is_canceled))
+}
+
 fn was_never_sent(status: &Status) -> bool {
-    let mut next = status.source();
-    while let Some(error) = next {
-        // Source of the second: hyper gives a request back that way which waited for a connection
-        // when that was closed (`client/dispatch.rs`). Of the third: RFC 9113, section 6.8; h2 ends
-        // so what a member that stops has not begun with, and nothing else.
-        if error.is::<ConnectError>()
-            || error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
-            || error.downcast_ref::<h2::Error>().is_some_and(|error| error.is_go_away() && error.is_remote())
-        {
-            return true;
-        }
-        next = error.source();
-    }
-    false
+    // Source: RFC 9113, section 6.8. h2 reports this only for streams that the member has not processed.
+    let is_go_away = |error: &h2::Error| error.is_go_away() && error.is_remote();
+    was_closed(status)
+        || causes(status)
+            .any(|error| error.is::<ConnectError>() || error.downcast_ref().is_some_and(is_go_away))
 }
 
 /// The message with its causes, each said once.
@@ -149,5 +146,21 @@ mod tests {
             };
             assert_eq!(got, want, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_closed_connection_is_recognized_by_type() {
+        use hyper_util::rt::{TokioExecutor, TokioIo};
+
+        let (stream, _peer) = tokio::io::duplex(1024);
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+        let (mut sender, connection) = handshake.await.unwrap();
+        let response = sender.send_request(http::Request::new(String::new()));
+        drop(connection);
+        let error = classify(Status::from_error(response.await.unwrap_err().into()));
+        assert!(matches!(error, Error::Unavailable { sent: false, closed: true, .. }), "{error:?}");
+
+        let error = classify(from_transport(Code::Unavailable, ConnectError("connection closed".into())));
+        assert!(matches!(error, Error::Unavailable { closed: false, .. }), "{error:?}");
     }
 }

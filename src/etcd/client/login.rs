@@ -124,7 +124,7 @@ mod tests {
             (refused(EtcdError::UserEmpty),        true),
             (refused(EtcdError::PermissionDenied), false),
             (refused(EtcdError::AuthFailed),       false),
-            (Error::Unavailable { text: "etcdserver: invalid auth token".to_owned(), sent: true }, false),
+            (Error::Unavailable { text: "etcdserver: invalid auth token".to_owned(), sent: true, closed: false }, false),
         ];
         for (error, want) in rows {
             assert_eq!(is_about_token(&error), want, "{error}");

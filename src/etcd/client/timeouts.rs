@@ -36,6 +36,7 @@ impl Timeouts {
             Err(_) => Err(Error::Unavailable {
                 text: format!("request timed out after {} ms", self.request.as_millis()),
                 sent: true,
+                closed: false,
             }),
         }
     }
