@@ -44,10 +44,6 @@ impl Bench {
         host(r#"truncate -s 400M "$0.img"; mkfs.ext4 -q "$0.img"; mount -o loop "$0.img" "$0""#, &var);
         let faulty = Some(start(3));
         let bench = Self { healthy, faulty, network, dir };
-        // fleetd can fail over only to members whose client URLs it has read. If it started before
-        // they were published, it reads them 5 s later, which may be after the fault.
-        bench.faulty().wait_for("[ $(etcdctl member list | grep -c :2379) = 3 ]");
-        bench.faulty().ask("systemctl restart fleetd");
         bench
             .first()
             .wait_for("[ $(fleetctl list-machines --no-legend --fields=state | grep -c ready) = 3 ]");

@@ -1,9 +1,11 @@
 //! A client that knows one member and falls back to the others, as fleetd does.
 
-use proa_etcd_client::api::etcdserverpb::StatusRequest;
+use std::time::{Duration, Instant};
+
+use proa_etcd_client::api::etcdserverpb::{MemberAddRequest, StatusRequest};
 use proa_etcd_client::{Client, Watch, WatchItem};
 use proa_test_support::etcd;
-use proa_test_support::etcd::{Cluster, put_surely, runtime, wait_for};
+use proa_test_support::etcd::{Cluster, Member, free_url, put_surely, runtime, wait_for};
 use tokio_stream::StreamExt as _;
 
 async fn values(watch: &mut Watch, count: usize) -> Vec<String> {
@@ -64,4 +66,32 @@ fn a_client_that_may_not_fall_back_does_not() {
     cluster.members[0].kill();
     assert!(runtime.block_on(client.status(StatusRequest {})).is_err());
     assert!(client.fallback_endpoints().is_empty());
+}
+
+#[test]
+fn an_idle_client_can_fail_over_as_soon_as_another_member_publishes_its_urls() {
+    let (mut cluster, runtime, dir) = (Cluster::start(1, &[]), runtime(), tempfile::tempdir().unwrap());
+    let peer_url = free_url();
+    let request = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: false };
+    runtime.block_on(put_surely(&cluster.client(), "k", "1"));
+    let added = runtime.block_on(cluster.client().member_add(request)).unwrap().member.unwrap();
+    let client = cluster.client().falling_back();
+    runtime.block_on(client.status(StatusRequest {})).unwrap();
+    let idle = || runtime.block_on(async { tokio::time::sleep(Duration::from_millis(100)).await });
+    idle();
+
+    let peers = format!("{},late={peer_url}", cluster.peer_list());
+    let mut late = Member::new(dir.path(), "late", &peer_url, &peers, &["--initial-cluster-state=existing"]);
+    late.start();
+    wait_for("the new member's URLs", || late.stderr().contains("published local member").then_some(()));
+    let published = Instant::now();
+    while client.fallback_endpoints().is_empty() {
+        assert!(published.elapsed() < Duration::from_secs(3), "the client has no fallback");
+        idle();
+    }
+    cluster.members[0].kill();
+    assert_eq!(
+        runtime.block_on(client.status(StatusRequest {})).unwrap().header.unwrap().member_id,
+        added.id
+    );
 }

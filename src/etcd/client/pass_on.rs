@@ -25,7 +25,7 @@ fn is_unavailable(answer: &http::Response<Body>) -> bool {
 /// A member that is asked. One that lets its client wait until that gives up is left: it may be cut
 /// off from the others, and would let the next one wait as long.
 struct Asked<'a> {
-    members: &'a Route,
+    members: &'a Arc<Route>,
     spot: Spot,
     since: Instant,
     is_answered: bool,

@@ -5,10 +5,11 @@
 //! was read while it answered says who else serves; when it is back, it is
 //! asked again.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use proa_etcd_api::etcdserverpb::{Member, MemberListRequest, StatusRequest};
+use tokio::{runtime::Handle, task::JoinHandle};
 use tonic::transport::Channel;
 
 use crate::endpoint::Members;
@@ -22,6 +23,10 @@ use proa_net::tls::ClientTls;
 const LEARN_EVERY: Duration = Duration::from_secs(60);
 /// The same while a member has not published its URLs, as one that just starts.
 const LEARN_SOON: Duration = Duration::from_secs(5);
+/// The first interval of polling while there is no member to fail over to, and one is about to publish its URLs.
+const FIRST_POLL: Duration = Duration::from_millis(50);
+/// The interval grows to this fraction of the time spent polling, because that member may never start.
+const POLL_BACKOFF: u32 = 50;
 /// Between two looks whether a configured member is back.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// More members than any cluster has; a longer list is cut.
@@ -45,6 +50,10 @@ struct Away {
     members: Option<Arc<Members>>,
     /// Whether every member of the list had URLs.
     is_whole: bool,
+    /// Whether two voters had URLs. A single one may be the configured member under another address.
+    has_fallback: bool,
+    /// The task that reads the member list.
+    learning: Option<JoinHandle<()>>,
     /// Whether they are asked at the moment.
     is_astray: bool,
     learned: Option<Instant>,
@@ -67,6 +76,10 @@ enum Due {
 }
 
 impl Away {
+    fn expects_fallback(&self) -> bool {
+        !self.has_fallback && !self.is_whole
+    }
+
     fn due(&mut self, now: Instant) -> Due {
         let is_older = |then: Option<Instant>, age| then.is_none_or(|then| now.duration_since(then) >= age);
         if !self.is_wanted {
@@ -138,7 +151,7 @@ impl Route {
 
     /// Turns to the next member: behind the last configured one come the
     /// others, and behind the last of those the first configured one.
-    pub(crate) fn leave(&self, failed: Spot) {
+    pub(crate) fn leave(self: &Arc<Self>, failed: Spot) {
         match failed {
             Spot::Home(number) => {
                 self.home.leave(number);
@@ -155,6 +168,10 @@ impl Route {
                 }
             }
         }
+        // A member that is degraded or has no leader still serves the member list.
+        if !self.away().has_fallback {
+            self.start_learning();
+        }
     }
 
     /// Called when a member has answered: does what is due, beside the caller.
@@ -162,28 +179,57 @@ impl Route {
         let due = self.away().due(Instant::now());
         match due {
             Due::Nothing => {}
-            Due::Learn => drop(tokio::spawn(Arc::clone(self).learn())),
+            Due::Learn => self.start_learning(),
             Due::Probe => drop(tokio::spawn(Arc::clone(self).probe())),
         }
     }
 
-    async fn learn(self: Arc<Self>) {
+    fn start_learning(self: &Arc<Self>) {
+        let mut away = self.away();
+        // A cancelled request leaves its member when it is dropped, which may be outside the runtime.
+        if away.is_wanted
+            && away.learning.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Ok(runtime) = Handle::try_current()
+        {
+            away.learning = Some(runtime.spawn(Self::learn(Arc::downgrade(self))));
+        }
+    }
+
+    /// Reads the member list, and polls it while the first fallback is expected. The client's next request
+    /// would be too late: its member may have failed by then.
+    async fn learn(route: Weak<Self>) {
+        let start = Instant::now();
+        while let Some(route) = route.upgrade() {
+            if route.read_list().await.is_err() || !route.away().expects_fallback() {
+                return;
+            }
+            drop(route);
+            tokio::time::sleep((start.elapsed() / POLL_BACKOFF).clamp(FIRST_POLL, LEARN_SOON)).await;
+        }
+    }
+
+    async fn read_list(&self) -> Result<(), Error> {
         let (_, channel) = self.current();
         // The member's own view will do: one that is a little old is mended in a minute.
         let request = MemberListRequest { linearizable: false };
         let mut client = ClusterClient::new(channel);
-        let asking = client.member_list(request);
-        let Ok(Ok(answer)) = tokio::time::timeout(self.timeouts.request, asking).await else {
-            self.away().is_whole = false;
-            return;
-        };
-        self.take_list(&answer.into_inner().members);
+        let list = self.timeouts.ask_once(client.member_list(request)).await.inspect_err(|error| {
+            let mut away = self.away();
+            away.is_whole = false;
+            if !away.has_fallback && matches!(error, Error::Unavailable { .. }) {
+                // Retry as soon as a member responds.
+                away.learned = None;
+            }
+        })?;
+        self.take_list(&list.members);
+        Ok(())
     }
 
     fn take_list(&self, list: &[Member]) {
         let urls = others(list, &self.configured);
         let mut away = self.away();
         away.is_whole = list.iter().all(|member| !member.client_urls.is_empty());
+        away.has_fallback = list.iter().filter(|it| !it.is_learner && !it.client_urls.is_empty()).count() > 1;
         if away.urls == urls {
             return;
         }
@@ -253,7 +299,7 @@ mod tests {
     #[tokio::test]
     async fn configured_members_come_first_and_others_behind_them() {
         let route = route(&["a:1", "b:1"]);
-        let step = |route: &Route| {
+        let step = |route: &Arc<Route>| {
             let (spot, _) = route.current();
             route.leave(spot);
             now(route)
@@ -298,5 +344,22 @@ mod tests {
         away.is_astray = true;
         let rows = [(67, Due::Probe), (71, Due::Nothing), (72, Due::Probe)];
         rows.into_iter().for_each(|(at, want)| assert_eq!(due(&mut away, at), want, "at {at} s, astray"));
+    }
+
+    #[test]
+    fn the_list_is_polled_only_until_there_is_a_fallback() {
+        let (own, other, starting) =
+            (member(&["http://a:1"], false), member(&["http://b:1"], false), member(&[], false));
+        #[rustfmt::skip]
+        let cases = [
+            ("a single member",       vec![own.clone()],                   false),
+            ("only its own URL",      vec![own.clone(), starting.clone()], true),
+            ("one other is enough",   vec![own, other, starting],          false),
+        ];
+        for (name, list, want) in cases {
+            let route = route(&["127.0.0.1:1"]);
+            route.take_list(&list);
+            assert_eq!(route.away().expects_fallback(), want, "{name}");
+        }
     }
 }

@@ -195,7 +195,7 @@ fn cancelled(header: ResponseHeader, compact_revision: i64, reason: &str) -> Ste
     if compact_revision > 0 {
         return Step::Last(WatchItem::Compacted { header, revision: compact_revision });
     }
-    if reason.is_empty() || reason.contains("no leader") {
+    if reason.is_empty() || reason.ends_with(proa_etcd_api::EtcdError::NoLeader.text()) {
         return Step::Reconnect;
     }
     let text = reason.to_owned();
@@ -251,7 +251,10 @@ impl Worker {
         request.metadata_mut().insert(HAS_LEADER, yes);
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         match self.caller.timeouts.ask_once(client.watch(request)).await {
-            Ok(answers) => self.follow(answers, &requests).await?,
+            Ok(answers) => {
+                self.caller.members.answered();
+                self.follow(answers, &requests).await?;
+            }
             Err(Error::Unavailable { .. }) => {}
             Err(error) => return self.refused(error).await,
         }
