@@ -73,6 +73,9 @@ impl Buffers {
     }
 }
 
+/// The format of SST files. RocksDB's default rises with its releases, but the previous release of Proa must
+/// read these files after a rollback, and when it receives them in a snapshot.
+const TABLE_FORMAT_VERSION: i32 = 7;
 /// A buffer consists of up to so many of RocksDB's tables in memory, which become one file. A write finds its
 /// place in a small table sooner, for the processor's cache has more of it; a range has to ask each.
 const MOST_TABLES: usize = 8;
@@ -229,6 +232,7 @@ impl DatabaseOptions {
         options.set_skip_stats_update_on_db_open(true);
 
         let mut blocks = BlockBasedOptions::default();
+        blocks.set_format_version(TABLE_FORMAT_VERSION);
         blocks.set_block_cache(&Cache::new_lru_cache(self.block_cache_bytes));
         // A read of one key takes a whole block from the file.
         blocks.set_block_size(4 << 10);

@@ -352,3 +352,29 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn ingested_flushed_and_compacted_tables_have_format_version_7() {
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("db");
+    let check = |step: &str, count: usize| {
+        let files = fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
+        // RocksDB deletes obsolete files in the background.
+        let tables = files.filter(|file| file.extension().is_some_and(|it| it == "sst")).flat_map(fs::read);
+        // The footer ends with the version and an 8-byte magic number. Source: RocksDB's `table/format.cc`.
+        let versions: Vec<_> =
+            tables.map(|it| u32::from_le_bytes(*it[..it.len() - 8].last_chunk().unwrap())).collect();
+        assert!(versions.len() >= count && versions.iter().all(|it| *it == 7), "{step}: {versions:?}");
+    };
+    let (database, ()) = super::filling::fill(&path, |add| {
+        add((b"a".to_vec(), b"1".to_vec()));
+        Ok::<_, DatabaseError>(())
+    })
+    .unwrap();
+    check("ingested", 1);
+    database.write(&writes(&[(b"a", Some(b"2"))]));
+    database.flush(APPLIED);
+    check("flushed", 2);
+    database.compact();
+    check("compacted", 1);
+}
