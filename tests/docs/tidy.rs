@@ -44,6 +44,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-provision-agent", "proa-boot", "proa-compose", "proa-provision-model", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net", "proa-network-daemon", "proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-metrics"]),
     ("tests/bench/fleet", "proa-bench-fleet", Kind::Io,   &["proa-etcd-client", "proa-fleet-daemon", "proa-fleet-model", "proa-test-ports", "proa-update-model"]),
     ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),
+    ("tests/mutation",   "proa-test-mutation", Kind::Io,  &[]),
     ("tests/ports",      "proa-test-ports",   Kind::Io,   &[]),
     ("tests/support",    "proa-test-support", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-net", "proa-qemu", "proa-release", "proa-test-ports", "proa-update-disk", "proa-update-model"]),
     (".",                "proa",              Kind::Io,   &["proa-applets"]),
