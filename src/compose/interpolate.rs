@@ -15,6 +15,7 @@ pub fn tree(node: &mut Node, environment: &Environment, report: &mut Report) -> 
         && value.contains('$')
     {
         node.is_local = ["$PWD/", "$PWD:", "${PWD}", "${PWD:"].iter().any(|start| value.starts_with(start));
+        node.is_interpolated = true;
         *value = text(value, &[environment], &node.at, report)?;
     }
     node.children_mut().into_iter().try_for_each(|child| tree(child, environment, report))

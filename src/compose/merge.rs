@@ -37,7 +37,7 @@ pub fn merge(base: &mut Node, overlay: Node, kind: &Kind) {
                 items.extend(added.into_iter().filter(|item| !present.contains(&identity(item))));
             }
         }
-        (_, value) => *base = Node { value, at: overlay.at, tag: None, is_local: overlay.is_local },
+        (_, value) => *base = Node { value, tag: None, ..overlay },
     }
 }
 

@@ -22,6 +22,8 @@ pub struct Node {
     pub tag: Option<Tag>,
     /// Marks a path on the client: one that was written as relative or starts with `$PWD`.
     pub(crate) is_local: bool,
+    /// Marks text that may contain the value of a variable.
+    pub(crate) is_interpolated: bool,
 }
 
 /// A scalar or collection.
@@ -60,12 +62,16 @@ impl From<&str> for Value {
 
 impl Node {
     pub(crate) fn new(at: &Position, value: Value) -> Self {
-        Self { value, at: at.clone(), tag: None, is_local: false }
+        Self { value, at: at.clone(), tag: None, is_local: false, is_interpolated: false }
     }
 
     /// A value that is derived from this one and has its position.
     pub(crate) fn derive(&self, value: impl Into<Value>) -> Self {
-        Self { is_local: self.is_local, ..Self::new(&self.at, value.into()) }
+        Self {
+            is_local: self.is_local,
+            is_interpolated: self.is_interpolated,
+            ..Self::new(&self.at, value.into())
+        }
     }
 
     /// A mapping whose values are derived from this one.

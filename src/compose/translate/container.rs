@@ -129,6 +129,7 @@ fn process(service: &mut Service) {
         } else if value.is_null() {
             // A mistyped `- NAME:VALUE` is a name without a value.
             let name = name.split([':', ' ']).next().unwrap_or(name);
+            let name = if value.is_interpolated { "an item without '='" } else { name };
             service.warn_at(
                 value,
                 "environment",
