@@ -267,3 +267,51 @@ fn expiry_times_are_read_in_any_time_zone() {
         assert_eq!(expiry_ns(text).ok(), want, "{text}");
     }
 }
+
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn a_damaged_wal_yields_only_a_state_that_was_written() {
+        // As etcd encodes them: a state has a term and a vote, and an entry has its type even if that is 0.
+        let state = |log: Log, commit| log.record(wal::STATE, vec![8, 2, 16, 1, 24, commit]);
+        let steps: [&dyn Fn(Log) -> Log; 12] = [
+            &|log| log.record(wal::CRC, Vec::new()),
+            &|log| log.record(wal::METADATA, Pair { first: ME, second: 9 }.encode_to_vec()),
+            &|log| log.record(wal::SNAPSHOT, vec![8, 0, 16, 0]),
+            &|log| log.member(ADD, ME),
+            &|log| state(log, 1),
+            &|log| log.put("overwritten"),
+            &|log| log.at(2).put("a"),
+            &|log| log.put("overwritten"),
+            &|log| log.record(wal::ENTRY, vec![8, 0, 16, 2, 24, 3]),
+            &|log| state(log, 3),
+            &|log| log.v2(set("/1/b")),
+            &|log| state(log, 4),
+        ];
+        let read = |mut bytes: &[u8]| {
+            let mut wal = Wal::new(0, 0);
+            wal.read_last(&mut bytes).ok().map(|()| (wal.commit, wal.entries))
+        };
+        let mut log = Log { bytes: Vec::new(), crc: 0, last_index: 0 };
+        let (mut written, mut type_offsets) = (vec![read(&[]).unwrap()], Vec::new());
+        for step in steps {
+            type_offsets.push(log.bytes.len() + 9);
+            log = step(log);
+            written.push(read(&log.bytes).unwrap());
+        }
+        let check =
+            |bytes: &[u8]| read(bytes).inspect(|it| assert!(written.contains(it), "{it:?}")).is_some();
+        let preallocated = [&log.bytes[..], &[0; 64]].concat();
+        proa_test_mutation::check_bytes(5000, &[&log.bytes, &preallocated], check);
+
+        // The checksum does not cover the type of a record, so every wrong type is tried.
+        for offset in type_offsets {
+            for kind in wal::METADATA..=wal::SNAPSHOT {
+                let mut bytes = log.bytes.clone();
+                bytes[offset] = kind as u8;
+                check(&bytes);
+            }
+        }
+    }
+}

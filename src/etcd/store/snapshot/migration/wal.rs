@@ -151,6 +151,7 @@ impl Wal {
         self.crc = record.crc;
         let (data, invalid) = (&record.data[..], |_| damaged(offset));
         match record.kind {
+            _ if has_wrong_type(record) => return Err(damaged(offset)),
             METADATA => self.member_id = Pair::decode(data).map_err(invalid)?.first,
             ENTRY => self.add_entry(Entry::decode(data).map_err(invalid)?)?,
             STATE => self.commit = HardState::decode(data).map_err(invalid)?.commit,
@@ -180,6 +181,19 @@ impl Wal {
             self.entries.insert(entry.index, entry);
         }
         Ok(())
+    }
+}
+
+/// Whether the data belongs to another type of record. The checksum does not cover the type, and a misread
+/// record could replace a committed entry or preserve one that a later leader overwrote.
+fn has_wrong_type(record: &Record) -> bool {
+    let Ok(entry) = Entry::decode(&record.data[..]) else { return false };
+    // Field 1 is the type of an entry, or the term of a state, which is never 0.
+    match record.kind {
+        METADATA | SNAPSHOT => entry.index != 0,
+        STATE => !entry.data.is_empty() || (entry.index != 0 && record.data.starts_with(&[8, 0])),
+        ENTRY => entry.kind != NORMAL && entry.data.is_empty(),
+        _ => false,
     }
 }
 
