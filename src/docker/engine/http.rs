@@ -68,7 +68,7 @@ pub fn translate(
 ) -> io::Result<()> {
     let head = String::from_utf8_lossy(&read_head(&mut from)?).into_owned();
     let mut body = Vec::new();
-    if head.contains("\nTransfer-Encoding: chunked") {
+    if head.to_ascii_lowercase().contains("\ntransfer-encoding: chunked") {
         body = read_chunked(&mut from, MAX_RESPONSE_BYTES)?;
     } else {
         from.take(MAX_RESPONSE_BYTES as u64).read_to_end(&mut body)?;
@@ -78,7 +78,8 @@ pub fn translate(
         body = format!("{json}\n").into_bytes();
     }
     let is_kept = |line: &&str| {
-        !["Content-Length:", "Transfer-Encoding:", "\r"].iter().any(|start| line.starts_with(start))
+        let line = line.to_ascii_lowercase();
+        !["content-length:", "transfer-encoding:", "\r"].iter().any(|start| line.starts_with(start))
     };
     let head: String = head.split_inclusive('\n').filter(is_kept).collect();
     to.write_all(&[format!("{head}Content-Length: {}\r\n\r\n", body.len()).into_bytes(), body].concat())
@@ -94,6 +95,16 @@ pub fn refuse(mut client: impl Write, status: &str, why: &str) -> io::Result<()>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn response_headers_are_case_insensitive() {
+        for rest in ["content-length: 2\r\n\r\n{}", "transfer-encoding: Chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n"]
+        {
+            let mut response = Vec::new();
+            translate(format!("HTTP/1.1 200 OK\r\n{rest}").as_bytes(), &mut response, |_| ()).expect(rest);
+            assert_eq!(response, b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n{}\n");
+        }
+    }
 
     #[test]
     fn chunks_are_joined_up_to_the_limit() {
@@ -112,5 +123,64 @@ mod tests {
                 "{text}"
             );
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod mutation {
+    use super::*;
+
+    fn read_request(mut bytes: &[u8]) -> Option<(Head, Vec<u8>)> {
+        let head = Head::read(&read_head(&mut bytes).ok()?)?;
+        let body = read_body(&mut bytes, &head).ok()?;
+        Some((head, body))
+    }
+
+    fn content_lengths(head: &[u8]) -> Vec<Option<usize>> {
+        let head = String::from_utf8_lossy(head).to_ascii_lowercase();
+        head.lines()
+            .filter_map(|line| line.strip_prefix("content-length:"))
+            .map(|it| it.trim().parse().ok())
+            .collect()
+    }
+
+    #[test]
+    fn forwarded_requests_keep_their_meaning() {
+        let samples = [
+            "POST /v1.41/containers/create?name=a HTTP/1.1\r\nHost: d\r\nContent-Length: 2\r\n\r\n{}",
+            "POST /build HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1;a=b\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n",
+            "POST /containers/a/attach?stream=1 HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n",
+        ];
+        proa_test_mutation::check_bytes(5000, &samples, |bytes| {
+            let Some((head, body)) = read_request(bytes) else { return false };
+            assert!(
+                content_lengths(&head.render(None)).iter().all(|it| it.is_some() && *it == head.body_bytes)
+            );
+            let (forwarded, same) =
+                read_request(&[head.render(Some(body.len())), body.clone()].concat()).unwrap();
+            assert_eq!(forwarded.query("name"), head.query("name"));
+            assert_eq!((forwarded.kind, same), (head.kind, body));
+            true
+        });
+    }
+
+    #[test]
+    fn translated_responses_state_their_length_once() {
+        let samples = [
+            "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{\"Id\":\"a\"}",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n[\r\n1\r\n]\r\n0\r\n\r\n",
+        ];
+        proa_test_mutation::check_bytes(5000, &samples, |bytes| {
+            let mut response = Vec::new();
+            if translate(bytes, &mut response, |_| ()).is_err() {
+                assert!(response.is_empty());
+                return false;
+            }
+            let mut body = response.as_slice();
+            let head = read_head(&mut body).unwrap();
+            assert_eq!(content_lengths(&head), [Some(body.len())]);
+            true
+        });
     }
 }

@@ -47,10 +47,17 @@ impl Head {
         let (method, target) = (request.method?, request.path?);
         let fields: Vec<(String, Vec<u8>)> =
             request.headers.iter().map(|field| (field.name.to_owned(), field.value.to_vec())).collect();
-        let length = fields.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+        let mut body_bytes = None;
+        for (_, value) in fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case("content-length")) {
+            // Source: RFC 9112, section 6.3: an invalid or conflicting length is an error.
+            let length: usize = std::str::from_utf8(value).ok()?.parse().ok()?;
+            if value.starts_with(b"+") || *body_bytes.get_or_insert(length) != length {
+                return None;
+            }
+        }
         Some(Self {
             kind: kind(method, target.split('?').next().unwrap_or_default()),
-            body_bytes: length.and_then(|(_, value)| std::str::from_utf8(value).ok()?.trim().parse().ok()),
+            body_bytes,
             method: method.to_owned(),
             target: target.to_owned(),
             fields,
@@ -163,5 +170,13 @@ mod tests {
         assert_eq!(Head::read(b"no request\r\n\r\n"), None);
         let create = Head::read(cases[1].0.as_bytes()).expect("a request");
         assert_eq!((create.kind, create.body_bytes), (Request::Create, Some(2)));
+    }
+
+    #[test]
+    fn an_invalid_content_length_is_refused() {
+        for length in ["", "2м", "-1", "+2", "99999999999999999999", "2\r\nContent-Length: 3"] {
+            let text = format!("POST /build HTTP/1.1\r\nContent-Length: {length}\r\n\r\n");
+            assert_eq!(Head::read(text.as_bytes()), None, "{length}");
+        }
     }
 }
