@@ -117,19 +117,50 @@ impl Netlink {
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             let received = (&self.0).read(&mut buffer)?;
-            let mut rest = &buffer[..received];
-            while let (Some(length), Some(kind)) = (field(rest, 0), field(rest, 4)) {
-                let length = u32::from_ne_bytes(length) as usize;
-                let body = rest.get(HEADER_BYTES..length).ok_or_else(malformed)?;
-                if matches!(i32::from(u16::from_ne_bytes(kind)), libc::NLMSG_ERROR | libc::NLMSG_DONE) {
-                    return match field(body, 0).map_or(0, i32::from_ne_bytes) {
-                        0.. => Ok(()),
-                        error => Err(io::Error::from_raw_os_error(-error)),
-                    };
-                }
-                each(body);
-                rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+            if read_datagram(&buffer[..received], each)? {
+                return Ok(());
             }
         }
+    }
+}
+
+/// Passes the body of each message to `each`. Returns whether the response is complete.
+fn read_datagram(mut rest: &[u8], each: &mut dyn FnMut(&[u8])) -> io::Result<bool> {
+    while let (Some(length), Some(kind)) = (field(rest, 0), field(rest, 4)) {
+        let length = u32::from_ne_bytes(length) as usize;
+        let body = rest.get(HEADER_BYTES..length).ok_or_else(malformed)?;
+        if matches!(i32::from(u16::from_ne_bytes(kind)), libc::NLMSG_ERROR | libc::NLMSG_DONE) {
+            return match field(body, 0).map_or(0, i32::from_ne_bytes) {
+                0.. => Ok(true),
+                error => Err(error.checked_neg().map_or_else(malformed, io::Error::from_raw_os_error)),
+            };
+        }
+        each(body);
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn attributes_of_a_datagram_survive_a_round_trip() {
+        let message = |kind: i32, body: &[u8]| {
+            let length = (HEADER_BYTES + body.len()) as u32;
+            [&length.to_ne_bytes()[..], &(kind as u16).to_ne_bytes(), &[0; 10], body].concat()
+        };
+        assert!(read_datagram(&message(libc::NLMSG_ERROR, &i32::MIN.to_ne_bytes()), &mut |_| ()).is_err());
+        let payload = Payload::default().text(3, "eth0").nested(18, Payload::default().number(1, 7));
+        let dump = [message(16, &payload.0), message(libc::NLMSG_DONE, &[0; 4])].concat();
+        proa_test_mutation::check_bytes(10_000, &[dump, message(libc::NLMSG_ERROR, &[0; 20])], |datagram| {
+            let mut check = |body: &[u8]| {
+                let copy = attributes(body).fold(Payload::default(), |copy, (kind, it)| copy.bytes(kind, it));
+                assert!(attributes(&copy.0).eq(attributes(body)));
+                assert_eq!(value::<4>(&copy.0, 0, &[18, 1]), value(body, 0, &[18, 1]));
+            };
+            read_datagram(datagram, &mut check).unwrap_or(false)
+        });
     }
 }

@@ -85,3 +85,31 @@ fn flow(message: &[u8]) -> Option<Flow> {
         is_open: value(message, 4, &TCP_STATE).is_some_and(|[state]| state < TCP_CONNTRACK_LAST_ACK),
     })
 }
+
+#[cfg(test)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn flows_have_only_addresses_from_their_message() {
+        let new = Payload::default;
+        let tuple = |ip, port| {
+            let protocol = new().bytes(CTA_PROTO_NUM, &[6]).bytes(port, &[0, 80]);
+            new()
+                .nested(CTA_TUPLE_IP, new().bytes(ip, &[192, 0, 2, ip as u8]))
+                .nested(CTA_TUPLE_PROTO, protocol)
+        };
+        let sample = header()
+            .nested(CTA_TUPLE_ORIG, tuple(CTA_IP_V4_DST, CTA_PROTO_DST_PORT))
+            .nested(CTA_TUPLE_REPLY, tuple(CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT))
+            .bytes(CTA_STATUS, &IPS_SEEN_REPLY.to_be_bytes())
+            .nested(TCP_STATE[0], new().nested(TCP_STATE[1], new().bytes(TCP_STATE[2], &[3])));
+        proa_test_mutation::check_bytes(10_000, &[sample.0], |message| {
+            let Some(flow) = flow(message) else { return false };
+            for address in [flow.destination, flow.backend] {
+                assert!(message.windows(4).any(|it| it == address.ip().octets()));
+            }
+            true
+        });
+    }
+}

@@ -55,3 +55,18 @@ fn parse(message: &[u8]) -> Option<Socket> {
         },
     })
 }
+
+#[cfg(test)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn damaged_statistics_do_not_hide_a_socket() {
+        let sample = Payload::new(&[&[1; 72]]).bytes(INET_DIAG_INFO, &[2; 136]);
+        proa_test_mutation::check_bytes(10_000, &[sample.0], |message| {
+            let is_socket = parse(message).is_some();
+            assert_eq!(is_socket, message.len() >= 72);
+            is_socket
+        });
+    }
+}
