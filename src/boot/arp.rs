@@ -79,3 +79,27 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn a_conflict_needs_the_address_and_another_sender() {
+        let (own, other, wanted) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 3], Ipv4Addr::new(192, 0, 2, 9));
+        proa_test_mutation::check_bytes(
+            10_000,
+            &[probe(other, wanted), announcement(other, wanted)],
+            |packet| {
+                if !conflicts(packet, own, wanted) {
+                    return false;
+                }
+                assert!(packet[14..PACKET_BYTES].windows(4).any(|it| it == wanted.octets()));
+                assert!(conflicts(&packet[..PACKET_BYTES], own, wanted), "padding has no effect");
+                assert!(!conflicts(packet, packet[8..14].try_into().unwrap(), wanted));
+                true
+            },
+        );
+    }
+}

@@ -4,6 +4,7 @@
 
 mod command;
 mod includes;
+mod mutation;
 mod network;
 mod refusals;
 mod translation;

@@ -4,7 +4,26 @@ use proa_provision_model::Loaded;
 
 use crate::{assert_refused, assert_warnings, load_with, text};
 
-fn network(text: &str) -> Result<Loaded, String> {
+/// The same network in versions 1 and 2 and in OpenStack's format.
+pub const VLAN_ON_BOND: [&str; 3] = [
+    "{version: 1, config: [
+        {type: physical, name: eth0, mac_address: '52:54:00:00:00:01'},
+        {type: bond, name: bond0, mtu: 9000, bond_interfaces: [eth0], params: {bond-mode: 4, bond-miimon: 100}},
+        {type: vlan, name: vlan7, vlan_link: bond0, vlan_id: 7, subnets: [{type: static6, address: 'fd00::5/64'}]},
+        {type: route, destination: '::/0', gateway: 'fd00::1'}]}",
+    "network: {version: 2, renderer: networkd,
+        ethernets: {eth0: {match: {macaddress: '52:54:00:00:00:01'}}},
+        bonds: {bond0: {mtu: 9000, interfaces: [eth0], parameters: {mode: 802.3ad, mii-monitor-interval: 100}}},
+        vlans: {vlan7: {id: 7, link: bond0, addresses: ['fd00::5/64'], routes: [{to: '::/0', via: 'fd00::1'}]}}}",
+    r#"{"services": [], "links": [
+        {"id": "eth0", "type": "phy", "ethernet_mac_address": "52:54:00:00:00:01", "mtu": null},
+        {"id": "b", "type": "bond", "mtu": 9000, "bond_links": ["eth0"], "bond_mode": "802.3ad", "bond_miimon": 100},
+        {"id": "v", "type": "vlan", "vlan_link": "b", "vlan_id": 7}], "networks": [
+        {"id": "n", "link": "v", "type": "ipv6", "ip_address": "fd00::5", "netmask": "ffff:ffff:ffff:ffff::",
+         "routes": [{"network": "::", "netmask": "::", "gateway": "fd00::1"}]}]}"#,
+];
+
+pub fn network(text: &str) -> Result<Loaded, String> {
     load_with(&[], |it| it.network_config("f", text.as_bytes()))
 }
 
@@ -35,21 +54,6 @@ fn version_1_selects_by_mac_address_also_in_metadata() {
 
 #[test]
 fn all_formats_agree_on_a_vlan_on_a_bond() {
-    let v1 = "{version: 1, config: [
-        {type: physical, name: eth0, mac_address: '52:54:00:00:00:01'},
-        {type: bond, name: bond0, mtu: 9000, bond_interfaces: [eth0], params: {bond-mode: 4, bond-miimon: 100}},
-        {type: vlan, name: vlan7, vlan_link: bond0, vlan_id: 7, subnets: [{type: static6, address: 'fd00::5/64'}]},
-        {type: route, destination: '::/0', gateway: 'fd00::1'}]}";
-    let v2 = "network: {version: 2, renderer: networkd,
-        ethernets: {eth0: {match: {macaddress: '52:54:00:00:00:01'}}},
-        bonds: {bond0: {mtu: 9000, interfaces: [eth0], parameters: {mode: 802.3ad, mii-monitor-interval: 100}}},
-        vlans: {vlan7: {id: 7, link: bond0, addresses: ['fd00::5/64'], routes: [{to: '::/0', via: 'fd00::1'}]}}}";
-    let openstack = r#"{"services": [], "links": [
-        {"id": "eth0", "type": "phy", "ethernet_mac_address": "52:54:00:00:00:01", "mtu": null},
-        {"id": "b", "type": "bond", "mtu": 9000, "bond_links": ["eth0"], "bond_mode": "802.3ad", "bond_miimon": 100},
-        {"id": "v", "type": "vlan", "vlan_link": "b", "vlan_id": 7}], "networks": [
-        {"id": "n", "link": "v", "type": "ipv6", "ip_address": "fd00::5", "netmask": "ffff:ffff:ffff:ffff::",
-         "routes": [{"network": "::", "netmask": "::", "gateway": "fd00::1"}]}]}"#;
     #[rustfmt::skip]
     let want = [
         ("eth0.network",  "[Match] PermanentMACAddress=52:54:00:00:00:01 [Link] RequiredForOnline=false [Network] LinkLocalAddressing=no Bond=bond0 DHCP=no"),
@@ -58,7 +62,7 @@ fn all_formats_agree_on_a_vlan_on_a_bond() {
         ("vlan7.netdev",  "[NetDev] Name=vlan7 Kind=vlan [VLAN] Id=7"),
         ("vlan7.network", "[Match] Name=vlan7 [Network] Address=fd00::5/64 DHCP=no [Route] Destination=::/0 Gateway=fd00::1 GatewayOnLink=true"),
     ];
-    for config in [v1, v2, openstack] {
+    for config in VLAN_ON_BOND {
         let loaded = network(config).unwrap();
         want.iter().for_each(|(name, want)| assert_eq!(file(&loaded, name), *want, "{config}"));
     }

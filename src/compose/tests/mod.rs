@@ -4,6 +4,7 @@
 
 mod limits;
 mod model;
+mod mutation;
 mod routes;
 mod translation;
 

@@ -92,3 +92,24 @@ fn check_count(count: usize) -> Result<(), String> {
         Err(format!("the rule has more than {MAX_ROUTES} alternatives"))
     }
 }
+
+#[cfg(test)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn rules_survive_a_round_trip() {
+        let samples =
+            ["Host(`a.test`, \"b\")", "(Host(`a`) || Host(`b`)) && PathPrefix(`/x`) || PathPrefix(`/y`)"];
+        proa_test_mutation::check_text(10_000, &samples, |rule| {
+            let Ok(locations) = parse(rule) else { return false };
+            assert!((1..=MAX_ROUTES).contains(&locations.len()));
+            let term = |it: &Location| {
+                format!("Host(`{}`) && PathPrefix(`{}`)", it.host().unwrap_or("*"), it.path())
+            };
+            let terms: Vec<_> = locations.iter().map(term).collect();
+            assert_eq!(parse(&terms.join(" || ")), Ok(locations));
+            true
+        });
+    }
+}

@@ -157,3 +157,43 @@ mod tests {
         assert_eq!(chosen, [Some("web@2.service"), Some("web@1.service"), Some("db@3.service"), None, None]);
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod mutation {
+    use super::*;
+
+    fn decode_all(stream: &[u8], chunk_bytes: usize) -> Result<(Vec<Frame>, Vec<u8>), BadFrame> {
+        let (mut frames, mut buffer) = (Vec::new(), Vec::new());
+        for chunk in stream.chunks(chunk_bytes) {
+            buffer.extend(chunk);
+            while let Some(frame) = Frame::decode(&mut buffer)? {
+                frames.push(frame);
+            }
+        }
+        Ok((frames, buffer))
+    }
+
+    #[test]
+    fn frames_survive_fragmentation_and_a_round_trip() {
+        let start = Start { command: vec!["sh".into()], user: Some("1:2".into()), terminal: Some([24, 80]) };
+        let samples = [
+            [
+                Frame::Unit("a@1.service".parse().unwrap()),
+                Frame::Start(start),
+                Frame::Stdin(vec![]),
+                Frame::Resize([3, 2]),
+            ],
+            [Frame::Stdout(b"output".into()), Frame::Stderr(vec![255]), Frame::Ack, Frame::Exit(7)],
+        ];
+        proa_test_mutation::check_bytes(5000, &samples.map(|it| it.map(Frame::encode).concat()), |stream| {
+            let decoded = decode_all(stream, usize::MAX);
+            assert_eq!(decode_all(stream, 1), decoded);
+            let Ok((frames, rest)) = decoded else { return false };
+            for frame in frames {
+                assert_eq!(Frame::decode(&mut frame.clone().encode()), Ok(Some(frame)));
+            }
+            rest.is_empty()
+        });
+    }
+}

@@ -84,3 +84,31 @@ impl<'a> Query<'a> {
         self.head.starts_with(&[high, low]) && !failures.contains(&(flags & 15))
     }
 }
+
+#[cfg(test)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn responses_echo_the_question_and_fit_a_datagram() {
+        let query =
+            |name: &[u8], rest: &[u8]| [b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0", name, b"\0", rest].concat();
+        let longest = b"\x01a".repeat(127);
+        let samples = [
+            query(b"\x05tasks\x03Web", &[0, 1, 0, 1]),
+            query(b"\x02db", &[0, 28, 0, 1]),
+            query(&longest, &[0, 255, 0, 1]),
+        ];
+        let addresses = (0..40).map(Ipv4Addr::from_bits).collect();
+        proa_test_mutation::check_bytes(10_000, &samples, |message| {
+            let Some(query) = Query::parse(message) else { return false };
+            let (response, end) = (query.answer(&addresses, MAX_UDP_BYTES), query.head.len());
+            assert!(response.len() <= MAX_UDP_BYTES && end <= HEADER_BYTES + MAX_NAME_BYTES + 4);
+            assert_eq!(response[HEADER_BYTES..end], message[HEADER_BYTES..end]);
+            assert_eq!(response.len(), end + 16 * usize::from(response[7]));
+            assert!(query.is_resolved_by(&response) && !query.is_resolved_by(message));
+            assert_eq!(Query::parse(&response), None, "responding to responses would cause loops");
+            true
+        });
+    }
+}

@@ -272,3 +272,21 @@ mod tests {
         assert_eq!(vacant.count() as u32, TAKEOVER_ROUNDS + RANK_ROUNDS);
     }
 }
+
+#[cfg(test)]
+mod mutation {
+    use super::*;
+
+    #[test]
+    fn only_arp_packets_about_the_address_are_decoded() {
+        let address = Ipv4Addr::new(192, 0, 2, 9);
+        let samples = [Arp::Probe, Arp::Announcement].map(|kind| kind.encode([2, 0, 0, 0, 0, 1], address));
+        proa_test_mutation::check_bytes(10_000, &samples, |packet| {
+            let Some((kind, sender)) = Arp::decode(packet, address) else { return false };
+            let encoded = kind.encode(sender, address);
+            assert_eq!((&packet[..6], &packet[8..18]), (&encoded[..6], &encoded[8..18]));
+            assert!(kind == Arp::Announcement || packet[24..28] == address.octets());
+            true
+        });
+    }
+}
