@@ -34,11 +34,13 @@ fetch() {
     done
 }
 
+mkdir -p "$cache_root"
+exec 9>"$cache_root/peers.lock"
+flock 9
 if [ ! -d "$out" ]; then
     . buildroot/apt.sh
     [ -f "$keyring" ] || fail "no $keyring; buildroot/setup.sh installs it"
     echo "fetching Debian's etcd 3.4 and 3.5 into $out (once, 30 MB)" >&2
-    mkdir -p "$cache_root"
     work=$(mktemp -d "$cache_root/peers-build.XXXXXX")
     trap 'rm -rf "$work"' EXIT
     while read -r version suite; do

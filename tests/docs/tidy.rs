@@ -46,6 +46,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),
     ("tests/mutation",   "proa-test-mutation", Kind::Io,  &[]),
     ("tests/ports",      "proa-test-ports",   Kind::Io,   &[]),
+    ("tests/runner",     "proa-test-runner",  Kind::Io,   &["proa-qemu"]),
     ("tests/support",    "proa-test-support", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-net", "proa-qemu", "proa-release", "proa-test-ports", "proa-update-disk", "proa-update-model"]),
     (".",                "proa",              Kind::Io,   &["proa-applets"]),
 ];

@@ -1,6 +1,8 @@
 //! Ports for the servers of tests, which stop and start again on the port they had.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Below the ports that the system hands out itself (ip(7), `ip_local_port_range`, from
@@ -9,8 +11,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const FIRST: u16 = 20_000;
 const PORTS: u16 = 12_000;
 
-/// A TCP port that nobody listens on at loopback, another one at each call. Test
-/// programs that run side by side begin far apart.
+/// A TCP port that nobody listens on at loopback, another one at each call. No other
+/// test process gets it until this one exits.
 ///
 /// # Panics
 /// When all of them are taken.
@@ -20,7 +22,11 @@ pub fn free_port() -> u16 {
     let free = (0..PORTS).find_map(|_| {
         let number = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % u32::from(PORTS);
         let port = FIRST + u16::try_from(number).ok()?;
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok().then_some(port)
+        let name = SocketAddr::from_abstract_name(format!("proa-test-port-{port}")).ok()?;
+        let reservation = UnixDatagram::bind_addr(&name).ok()?;
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
+        std::mem::forget(reservation);
+        Some(port)
     });
     match free {
         Some(port) => port,

@@ -1,0 +1,108 @@
+//! Lists the compiled tests, and runs one job.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use serde_json::Value;
+
+use crate::plan::{Job, Test};
+
+/// The exit status of timeout(1) after the deadline.
+const TIMED_OUT: i32 = 124;
+
+/// The tests of all binaries in Cargo's JSON messages.
+pub fn list_tests(messages: &str) -> io::Result<Vec<Test>> {
+    let mut tests = Vec::new();
+    for line in messages.lines() {
+        let message: Value = serde_json::from_str(line)?;
+        let fields = [&message["executable"], &message["target"]["name"], &message["manifest_path"]];
+        let [Some(program), Some(target), Some(manifest)] = fields.map(Value::as_str) else { continue };
+        if message["profile"]["test"] == true {
+            let ignored = list(program, &["--ignored"])?;
+            tests.extend(list(program, &[])?.iter().map(|path| Test {
+                id: format!("{target}::{path}"),
+                program: program.to_owned(),
+                directory: Path::new(manifest).with_file_name(""),
+                is_ignored: ignored.contains(path),
+            }));
+        }
+    }
+    tests.sort_by(|a, b| a.id.cmp(&b.id));
+    Ok(tests)
+}
+
+fn list(program: &str, flags: &[&str]) -> io::Result<Vec<String>> {
+    let output = Command::new(program).args(["--list", "--format=terse"]).args(flags).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("cannot list the tests of {program}: {}", output.status)));
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Passed,
+    /// A prerequisite is missing; see `tests/support/prerequisites.rs`.
+    Skipped,
+    Failed,
+    Timeout,
+}
+
+pub struct Outcome {
+    pub verdict: Verdict,
+    pub wall_s: f64,
+    /// Without processes that outlived their parent.
+    pub cpu_s: f64,
+    pub output: String,
+}
+
+/// Runs a job with additional `variables`. Its process group ends after `timeout_s`, or when the runner exits.
+pub fn run(job: &Job, variables: &[String], timeout_s: u64, log: &Path) -> io::Result<Outcome> {
+    let (start, file) = (Instant::now(), File::create(log)?);
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig=TERM", "timeout", "--kill-after=10", &timeout_s.to_string(), "env"]);
+    command.args(variables).args(&job.command).current_dir(&job.directory);
+    let pid = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?.id();
+    // SAFETY: all zero is a valid value of this plain structure.
+    let (mut status, mut usage) = (0, unsafe { std::mem::zeroed::<libc::rusage>() });
+    // SAFETY: both pointers outlive the call, and nothing else waits for this child.
+    if unsafe { libc::wait4(pid.cast_signed(), &mut status, 0, &mut usage) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let output = String::from_utf8_lossy(&fs::read(log)?).into_owned();
+    let verdict = match libc::WIFEXITED(status).then(|| libc::WEXITSTATUS(status)) {
+        Some(0) if output.contains("SKIPPED ") => Verdict::Skipped,
+        Some(0) => Verdict::Passed,
+        Some(TIMED_OUT) => Verdict::Timeout,
+        Some(_) | None => Verdict::Failed,
+    };
+    let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
+    let cpu_s = seconds(usage.ru_utime) + seconds(usage.ru_stime);
+    Ok(Outcome { verdict, wall_s: start.elapsed().as_secs_f64(), cpu_s, output })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_job_that_ran_and_succeeded_passes() -> io::Result<()> {
+        let log = tempfile::NamedTempFile::new()?;
+        for (script, timeout_s, want) in [
+            ("test $A = 1", 60, Verdict::Passed),
+            ("echo SKIPPED a: requires b >&2", 60, Verdict::Skipped),
+            ("echo SKIPPED a; false", 60, Verdict::Failed),
+            ("kill -9 $$", 60, Verdict::Failed),
+            ("sleep 60", 1, Verdict::Timeout),
+        ] {
+            let command = ["sh", "-c", script].map(str::to_owned).into();
+            let job = Job { command, directory: ".".into(), ..Job::default() };
+            assert_eq!(run(&job, &["A=1".into()], timeout_s, log.path())?.verdict, want, "{script}");
+        }
+        Ok(())
+    }
+}
