@@ -1,8 +1,7 @@
 //! Deploys a collection of Compose projects, one after another, on a machine with systemd and podman.
 //!
 //! No real image runs. An override file gives each service a stand-in image, with an entrypoint and a
-//! health check command that exist in it, and no `monitor` period. All other keys stay as written. A project
-//! whose Traefik routes are refused is deployed without routes, as the error suggests, and counted separately.
+//! health check command that exist in it, and no `monitor` period. All other keys stay as written.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -72,28 +71,18 @@ fn compose_projects_come_up_and_go_down() {
     push_stand_in(machine, &services);
     // Real machines have this device, but namespace machines must not reach the host's kernel log.
     machine.ask("touch /dev/kmsg && mount --bind /dev/null /dev/kmsg");
-    let (mut failed, mut unrouted) = (Vec::new(), 0);
+    let mut failed = Vec::new();
     for name in &names {
         let start = Instant::now();
-        match deploy(machine, name, Routes::AsWritten) {
+        match deploy(machine, name) {
             Ok(()) => println!("{name}: ok ({:.0?})", start.elapsed()),
-            Err(cause)
-                if cause.contains("set x-proa.routes") && deploy(machine, name, Routes::Removed).is_ok() =>
-            {
-                println!("{name}: ok only without its routes\n    {}", cause.replace('\n', "\n    "));
-                unrouted += 1;
-            }
             Err(cause) => {
                 println!("{name}: FAILED\n    {}", cause.replace('\n', "\n    "));
                 failed.push(name.as_str());
             }
         }
     }
-    println!(
-        "{} of {} projects came up, and {unrouted} more without routes",
-        names.len() - failed.len() - unrouted,
-        names.len()
-    );
+    println!("{} of {} projects came up", names.len() - failed.len(), names.len());
     assert!(!names.is_empty() && failed.len() * 10 <= names.len(), "failed: {}", failed.join(","));
 }
 
@@ -220,13 +209,7 @@ fn prepare_volumes(machine: &Machine, model: &Value, warnings: &str) {
     machine.run(&script.join("\n"));
 }
 
-#[derive(PartialEq)]
-enum Routes {
-    AsWritten,
-    Removed,
-}
-
-fn deploy(machine: &Machine, name: &str, routes: Routes) -> Result<(), String> {
+fn deploy(machine: &Machine, name: &str) -> Result<(), String> {
     let directory = &format!("/var/stacks/{name}");
     let fleetctl = |arguments: &str| {
         machine.run(&format!("cd {} && timeout {TIMEOUT_S} fleetctl {arguments}", quote(directory)))
@@ -244,12 +227,6 @@ fn deploy(machine: &Machine, name: &str, routes: Routes) -> Result<(), String> {
     };
     let model = json(&fleetctl("config --json"))?;
     create_prerequisites(machine, &model);
-    if routes == Routes::Removed {
-        let names = model["services"].as_object().unwrap().keys();
-        let services: Value = names.map(|name| (name, json!({"x-proa": {"routes": []}}))).collect();
-        machine
-            .write(&format!("{directory}/compose.override.yaml"), json!({"services": services}).to_string());
-    }
     // Without the override file, so that it cannot hide a refusal.
     let warnings = check("verify")?;
     prepare_volumes(machine, &model, &warnings);
