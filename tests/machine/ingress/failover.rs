@@ -18,6 +18,9 @@ use super::{DAEMONS, deploy, survive_power_cut, wait_for_pages};
 /// The published port and the route.
 const ADDRESSES: &[&str] = &["10.99.0.100:8080", "10.99.0.100:80"];
 
+/// How long two machines may both hold the address after a partition has healed.
+const LONGEST_OVERLAP: Duration = Duration::from_secs(3);
+
 fn holders(cluster: &Cluster) -> Vec<usize> {
     (0..3)
         .filter(|index| cluster.machines[*index].ask("ip address show lo").contains("10.99.0.100"))
@@ -65,11 +68,13 @@ fn a_healed_partition_has_one_holder(cluster: &Cluster) {
     old.restore_link();
     let start = Instant::now();
     holder(cluster);
-    println!("two machines had the address for {:.2?} after a partition", start.elapsed());
+    let overlap = start.elapsed();
+    println!("two machines had the address for {overlap:.2?} after a partition");
+    assert!(overlap < LONGEST_OVERLAP);
     cluster.machines.iter().for_each(|machine| drop(machine.wait_for("! netd status | grep unreachable")));
     cluster.wait_until_ready();
     // Until then, the remaining holder's announcement may be outstanding.
-    sleep(Duration::from_secs(3).saturating_sub(start.elapsed()));
+    sleep(LONGEST_OVERLAP.saturating_sub(start.elapsed()));
 }
 
 fn lose_quorum(cluster: &Cluster) {
