@@ -3,8 +3,8 @@
 #   make run               boot a cluster of three virtual machines and deploy a demo application
 #   make run UNIT=compose.yaml  the same with your own Compose file or unit file
 #   make quick             run the lints and the tests of the areas that you changed
-#   make test              run everything that CI runs
-#   make prove             run the long tests (RELEASED=DIR also upgrades an earlier image)
+#   make test              run everything that CI runs (ONLY=TEXT selects tests by name)
+#   make prove             run the long tests, or continue an interrupted run (STAGES="a b" selects stages)
 #   make bench             benchmark against Debian's etcd; use an idle machine
 #   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
 #   make bench-fleet       benchmark the scheduler and API with simulated machines (BENCH="--machines 1000")
@@ -41,15 +41,10 @@ cargo_test = $(cargo) test --workspace --locked --no-fail-fast
 release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
-# Tests with three machines or with deadlines. The others boot one machine each and run in pairs.
-needs_both_cpus = degraded:: listeners::
-mostly_waiting = operations::
+# Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
+export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-# Each source has a seed of its own: a run says of it what the one before said,
-# and every change is tried with others. `make prove` takes fresh ones.
-seed = $$((16\#$$( (git rev-parse 'HEAD^{tree}' 2>/dev/null || date +%s | sha256sum) | head -c 12)))
-
-.PHONY: help tools setup rocksdb kernel debian demo-images slow build image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test suite prove bench bench-store bench-fleet bench-services bench-network load profile clean
+.PHONY: help tools setup rocksdb debian demo-images slow build test-programs image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -57,33 +52,31 @@ help:
 # What a first start needs, and what the tests need besides.
 tools:
 	@buildroot/setup.sh
+	@buildroot/cargo-cache.sh restore
 
 setup: tools
 	@buildroot/setup.sh tests
 
-# What takes long or is downloaded, and is kept in a cache outside the clone. The programs
-# wait for RocksDB, and nothing but the image for the kernel.
+# What takes long or is downloaded, and is kept in a cache outside the clone.
 rocksdb: tools
 	@buildroot/progress.sh RocksDB buildroot/rocksdb.sh
 
-kernel: tools
-	@nice -n 5 buildroot/progress.sh kernel buildroot/kernel.sh
-
+# At a low priority, this uses the core that the final link leaves idle.
 debian: tools
-	@buildroot/debian.sh >/dev/null
+	@debian=$$(nice -n 19 buildroot/debian.sh); nice -n 19 buildroot/kernel.sh "$$debian" >/dev/null
 
 demo-images: tools
-	@mkdir -p build; images=$$(buildroot/demo-images.sh); ln -sfn "$$images" build/demo-images
+	@mkdir -p build; images=$$(nice -n 19 buildroot/demo-images.sh); ln -sfn "$$images" build/demo-images
 
-slow: setup rocksdb kernel
+slow: setup rocksdb
 
-differential clients cluster units stacks updates operations provisioning screenshots prove bench bench-store bench-services bench-network profile: setup
+differential clients units stacks updates operations provisioning screenshots bench bench-store bench-services bench-network profile: setup
 
 build: rocksdb
 	@$(with_rocksdb) buildroot/progress.sh programs \
 		cargo build --release --locked -p proa -p proa-qemu -p proa-release
 
-image: build kernel debian demo-images
+image: build debian demo-images
 	@buildroot/image.sh $(release)/proa
 
 media: image
@@ -100,16 +93,14 @@ release: image
 	buildroot/release.sh
 
 delta: image
-	@buildroot/payload-sizes.sh $(release)/proa $(OLD)
+	@buildroot/payload-sizes.sh $(OLD)
 
 # The parts run side by side, for the programs end with minutes on a single core.
-run: export PROA_KERNEL := $(or $(PROA_KERNEL),ready)
 run: tools
 	@buildroot/progress.sh
 	@PROA_PACKAGES=$${PROA_PACKAGES:-last} $(MAKE) --no-print-directory -j4 image
 	@echo "== booting the cluster"
-	@image=build; [ ! -d "$$(buildroot/kernel.sh)/modules" ] || image=build/first; \
-		exec $(release)/proa-qemu cluster --image $$image --machines 3 $(if $(UNIT),--unit "$(UNIT)")
+	@exec $(release)/proa-qemu cluster --image build --machines 3 $(if $(UNIT),--unit "$(UNIT)")
 
 check: slow
 	cargo fmt --all --check
@@ -127,13 +118,12 @@ crates: slow
 area-%: slow
 	$(cargo_test) --test $* -- --test-threads=3
 
-quick: export PROA_KERNEL := ready
 quick: setup rocksdb
 	@$(with_rocksdb) tests/suite.sh tests/quick.sh $(AREAS)
 
 # The same random stream for Debian's etcd and for ours.
 differential: build
-	PROA_FUZZ_SEED=$(seed) PROA_FUZZ_SECONDS=120 $(release_test) --test store -- --nocapture differential::
+	PROA_FUZZ_SECONDS=120 $(release_test) --test store -- --nocapture differential::
 
 # Clients of etcd as their users get them.
 clients: build
@@ -142,16 +132,11 @@ clients: build
 
 # A cluster on one thread, in virtual time: one seed after another for 90 seconds.
 simulation: slow
-	$(if $(SIMULATION_S),,PROA_SEED=$(seed)) PROA_SIMULATION_S=$(or $(SIMULATION_S),90) $(cargo_test) --lib simulation::runs::fresh_seeds -- --nocapture
+	PROA_SIMULATION_S=$(or $(SIMULATION_S),90) $(cargo_test) --lib simulation::runs::fresh_seeds -- --nocapture
 
-# Machines of the image, in QEMU and in namespaces, including one update and one rollback. Before
-# them, the cluster of a first `make run`, which has Debian's kernel.
-cluster: image
-	PROA_KERNEL=debian buildroot/image.sh $(release)/proa
-	$(release)/proa-qemu cluster --image build/first --machines 1 --proa $(release)/proa --once
-	$(machine_test) $(needs_both_cpus)
-	$(release_test) --test machine -- --test-threads=4 $(mostly_waiting)
-	$(release_test) --test machine -- --test-threads=2 $(addprefix --skip ,$(needs_both_cpus) $(mostly_waiting))
+# Only the machines of the image, in QEMU and in namespaces.
+cluster:
+	@$(MAKE) --no-print-directory test ONLY=machine::
 
 # Unit files as people wrote them for CoreOS: those in UNITS, else those of tests/units.
 units: image
@@ -175,33 +160,15 @@ provisioning: media
 screenshots: image
 	PROA_SCREENSHOTS=$(abspath docs/images) $(machine_test) operations::dashboard::
 
-test: slow
-	@tests/suite.sh $(MAKE) --no-print-directory suite
+test-programs: slow
+	@mkdir -p target
+	$(cargo) build --workspace --locked --tests --bin test-runner --message-format=json-render-diagnostics >target/tests.json
 
-# Two at a time: linking, elections and clients leave a core idle. The virtual
-# machines have both cores for themselves, for they are held to a time.
-suite:
-	@$(MAKE) -k -j2 -Oline image check unit differential simulation clients
-	@$(MAKE) cluster
-	@$(MAKE) package-check
-	@buildroot/budget.sh $(release)/proa
-	@buildroot/payload-sizes.sh $(release)/proa
-
-prove: media
-	PROA_FUZZ_OPS=1000000 $(release_test) --test store -- --nocapture differential::
-	$(MAKE) simulation SIMULATION_S=3600
-	PROA_KILLS=200 PROA_WATCH_WRITES=1000000 PROA_QUOTA_MIB=512 PROA_MIGRATIONS=200 \
-		$(release_test) --test store -- --nocapture --test-threads=1 --include-ignored kill:: watchers:: takeover:: space:: migration::
-	$(cargo_test) --test laws -- --ignored
-	PROPTEST_CASES=20000 $(cargo_test) --test laws incremental::
-	PROA_SEQUENCES=1000 $(cargo_test) --test fleet -- --nocapture sequences::
-	PROA_UPDATE_KILLS=200 $(release_test) --test update -- --nocapture kill::
-	$(release_test) --test update --test access -- --nocapture --ignored rollout_simulation:: replacement::
-	PROA_BAD_RELEASES=all PROA_POWER_CUTS=30 PROA_RESTARTS=50 $(if $(RELEASED),PROA_RELEASED="$(RELEASED)") \
-		$(machine_test) --include-ignored
-	tests/package/readme.sh
-	tests/package/typed.sh
-	tests/package/cargo.sh
+# Builds everything once, then runs the queue of tests/plan.txt. The release's link leaves a core to the lints.
+test prove: setup
+	@$(MAKE) --no-print-directory -j2 media test-programs $(if $(ONLY)$(STAGES),,check)
+	@buildroot/cargo-cache.sh save
+	@$(with_rocksdb) tests/suite.sh tests/run.sh $@
 
 # The programs that put a load on the store, and the real etcd as they are told of it. They
 # unwind, so that a failure ends their servers and removes the data.

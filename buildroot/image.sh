@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Makes the disk image: image.sh BINARY [DIR], DIR being build/ unless named. An image with
-# Debian's kernel is for QEMU alone and goes to build/first/.
+# Makes the disk image: image.sh BINARY [DIR], DIR being build/ unless named.
 #
-#   vmlinuz, initrd   the kernel and the binary as /init, for direct kernel boot
+#   vmlinuz, initrd   the kernel, and the binary as /init with the boot drivers
 #   slot              the root file system as a slot partition holds it
 #   proa.img          the disk: boot partition with kernel and initrd, two slots, state;
 #                     UEFI and BIOS start it
-#   proa.img.zst      the same, to download (zstd -d --long=28); not in build/first/
+#   proa.img.zst      the same, to download (zstd -d --long=28)
 #   release-info      what the slot holds: its version and root hash
 #   packages.list     the Debian packages in it, with their versions
 #   sbom.spdx.json    every file and component of the image, with licenses and sources
@@ -14,8 +13,8 @@
 #
 # PROA_VERSION is the version that the system says it has, the workspace's unless
 # set. PROA_KEYS is the folder of the keys whose updates it takes, build/keys unless
-# set; they are made when there are none. PROA_KERNEL says which kernel it gets, see
-# kernel.sh. PROA_PACKAGES is the packages.list of an earlier image whose packages
+# set; they are made when there are none. PROA_INTEL_MICROCODE=1 adds Intel's CPU
+# microcode. PROA_PACKAGES is the packages.list of an earlier image whose packages
 # are wanted again; else they are those of today.
 #
 # Everything is made from plain files: no loop device, no mount, no root.
@@ -26,12 +25,7 @@ umask 022
 binary=$(realpath "$1")
 out=${2:+$(realpath -m "$2")}
 cd "$(dirname "$0")/.."
-kernel=$(buildroot/kernel.sh)
-for_qemu=no
-if [ -d "$kernel/modules" ]; then for_qemu=yes; fi
-if [ -z "$out" ]; then
-    if [ $for_qemu = yes ]; then out=$PWD/build/first; else out=$PWD/build; fi
-fi
+out=${out:-$PWD/build}
 mkdir -p "$out"
 
 # The same input gives the same image, so no time of day may get into it.
@@ -42,30 +36,29 @@ trap 'rm -rf "$work"' EXIT
 
 version=${PROA_VERSION:-$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)}
 
-# Sizes in MiB. The slots leave room for a container runtime.
-esp_start=1 esp_size=96
-slot_size=192 slot_a_start=97 slot_b_start=289
-state_start=481 state_size=512
-disk_size=994
+# Sizes in MiB.
+esp_start=1 esp_size=256
+slot_size=512 slot_a_start=257 slot_b_start=769
+state_start=1281 state_size=512
+disk_size=1794
 
-# What no boot may lack is built into the kernel.
-# `vsyscall`: programs built before 2012, as some images have, call the kernel there.
+# The boot loaders add those of kernel-parameters.txt.
 # `memmap`, `ramoops`: a piece of memory that a restart leaves alone, for what the
 # console said before it. Its place is fixed, for one that the kernel chooses
 # (reserve_mem) is where it keeps things while it starts, and would not survive that.
-cmdline='console=tty0 console=ttyS0,115200n8 net.ifnames=0 vsyscall=xonly memmap=1M$0x8000000'
+cmdline='console=tty0 console=ttyS0,115200n8 net.ifnames=0 memmap=1M$0x8000000'
 cmdline+=' ramoops.mem_address=0x8000000 ramoops.mem_size=0x100000 ramoops.console_size=0x10000'
 
 # Not compressed: the binary is in the slot as well, and what is there twice costs
 # the download nothing as long as both are the same bytes.
 make_initrd() {
     local root=$work/initrd
-    mkdir -p "$root"/{dev,proc,sys,run,sysroot}
+    mkdir -p "$root"/{dev,kernel,proc,sys,run,sysroot}
     install -m 755 "$binary" "$root/init"
     install -m 644 "$keys/keys.json" "$root"
-    if [ $for_qemu = yes ]; then cp -r "$kernel/modules" "$root/modules"; fi
-    find "$root" -exec touch -hd "@$SOURCE_DATE_EPOCH" {} +
-    (cd "$root" && find . | LC_ALL=C sort | cpio --quiet -o -H newc -R 0:0 --reproducible) >"$out/initrd"
+    cp "$kernel"/{early.index,boot.index,parameters,*.sha256} "$root/kernel"
+    cut -f 2 "$root"/kernel/*.index | tr ' ' '\n' | sort -u | (cd "$kernel" && xargs cp --parents -t "$root/kernel")
+    { cat "$kernel"/*.cpio && write_cpio "$root"; } >"$out/initrd"
 }
 
 # A unified kernel image: the stub of systemd-boot with the kernel, the initrd and
@@ -108,17 +101,19 @@ make_esp() {
 add_bios_loader() {
     local debian=$1
     printf 'DEFAULT proa\nLABEL proa\nLINUX /syslinux/vmlinuz\nINITRD /syslinux/initrd\nAPPEND %s\n' "$cmdline" >"$work/syslinux.cfg"
+    # A temporary file moves these copies closer to the slot, into reach of zstd's window.
+    truncate -s "$((192 - ($(stat -c %s "$work/BOOTX64.EFI") >> 20)))M" "$work/gap"
+    put_on_esp "$work/gap" /gap
     put_on_esp "$out/vmlinuz" /syslinux/vmlinuz
     put_on_esp "$out/initrd" /syslinux/initrd
     put_on_esp "$work/syslinux.cfg" /syslinux/syslinux.cfg
-    # It is of another release than this machine, perhaps: it brings its C library.
-    "$debian/usr/lib64/ld-linux-x86-64.so.2" --library-path "$debian/usr/lib/x86_64-linux-gnu" \
-        "$debian/usr/bin/syslinux" --install --directory syslinux "$work/esp"
+    mdel -i "$work/esp" ::/gap
+    run_unpacked "$debian" usr/bin/syslinux --install --directory syslinux "$work/esp"
     dd if="$debian/usr/lib/syslinux/mbr/gptmbr.bin" of="$work/disk" conv=notrunc status=none
 }
 
 make_slot() {
-    root_hash=$(PROA_SLOT_MIB=$slot_size buildroot/slot.sh "$out/root" "$version" "$out/slot")
+    root_hash=$(buildroot/slot.sh "$out/root" "$version" "$out/slot")
     cat >"$out/release-info" <<END
 VERSION=$version
 ROOT_HASH=$root_hash
@@ -139,28 +134,30 @@ partition() {
         --slot-b $slot_b_start+$slot_size --state $state_start+$state_size "$work/disk"
 }
 
-sbom() { "$release_tool" sbom --root "$out/root" --debian "$debian" --kernel "$kernel" --version "$version" "$@"; }
+sbom() { "$release_tool" sbom --root "$out/root" --debian "$debian" --version "$version" "$@"; }
 
 place() { dd if="$1" of="$work/disk" bs=1M seek="$2" conv=notrunc,sparse status=none; }
 
+. buildroot/archives.sh
 . buildroot/cache.sh
 . buildroot/release-tool.sh
 keys=$(keys_folder)
 PROA_PACKAGES=$(buildroot/packages.sh)
 export PROA_PACKAGES
+debian=$(buildroot/debian.sh)
+kernel=$(buildroot/kernel.sh "$debian")
+cmdline+=" $(<"$kernel/parameters")"
 # Compressing takes the most of a minute, so nothing is made again from the same things.
 key=$({
     basename "$kernel"
-    cat "$binary" "$kernel/bzImage" "$keys/keys.json" "$keys/update-payload-key.pub.pem" "$release_tool"
+    cat "$binary" "$keys/keys.json" "$keys/update-payload-key.pub.pem" "$release_tool"
     echo "$version"
     cat "$PROA_PACKAGES"
     find LICENSE buildroot/{image,rootfs,slot}.sh buildroot/{cmdline,files}.txt buildroot/{overlay,units} \
         -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum
 } | content_key)
 complete=yes
-files=(vmlinuz initrd slot proa.img packages.list sbom.spdx.json release-info root/usr/bin/proa)
-[ $for_qemu = yes ] || files+=(proa.img.zst)
-for file in "${files[@]}"; do
+for file in vmlinuz initrd slot proa.img proa.img.zst packages.list sbom.spdx.json release-info root/usr/bin/proa; do
     [ -f "$out/$file" ] || complete=no
 done
 if [ $complete = yes ] && [ "$(cat "$out/image.key" 2>/dev/null)" = "$key" ]; then
@@ -168,8 +165,8 @@ if [ $complete = yes ] && [ "$(cat "$out/image.key" 2>/dev/null)" = "$key" ]; th
     exit
 fi
 rm -f "$out/image.key"
-cp "$kernel/bzImage" "$out/vmlinuz"
-debian=$(buildroot/rootfs.sh "$binary" "$kernel" "$keys" "$out/root")
+cp "$kernel/vmlinuz" "$out/vmlinuz"
+buildroot/rootfs.sh "$binary" "$kernel" "$keys" "$out/root"
 cp "$PROA_PACKAGES" "$work/packages.list"
 mv "$work/packages.list" "$out/packages.list"
 make_state
@@ -185,21 +182,15 @@ make_slot
 sbom --created "$(git log -1 --format=%ct 2>/dev/null || echo "$SOURCE_DATE_EPOCH")" --output "$out/sbom.spdx.json"
 make_boot_program "$debian/usr/lib/systemd/boot/efi/linuxx64.efi.stub"
 make_esp
-# There is no room for two copies of Debian's kernel.
-[ $for_qemu = yes ] || add_bios_loader "$debian"
+add_bios_loader "$debian"
 place "$work/esp" $esp_start
 place "$out/slot" $slot_a_start
 mv "$work/disk" "$out/proa.img"
 # A window of 256 MiB reaches from the slot back to the kernel and the binary in the
 # boot partition, so these are in the download once. `zstd -d --long=28` unpacks it.
-download=none
-rm -f "$out/proa.img.zst"
-if [ $for_qemu = no ]; then
-    zstd -q -T0 -12 --long=28 "$out/proa.img" -o "$out/proa.img.zst"
-    download="$(stat -c %s "$out/proa.img.zst") bytes"
-fi
+zstd -q -f -T0 -12 --long=28 "$out/proa.img" -o "$out/proa.img.zst"
 echo "$key" >"$out/image.key"
 
 echo "image: kernel $(stat -c %s "$out/vmlinuz"), initrd $(stat -c %s "$out/initrd")," \
-    "root $(stat -c %s "$out/slot") bytes, download $download"
+    "root $(stat -c %s "$out/slot") bytes, download $(stat -c %s "$out/proa.img.zst") bytes"
 echo "image: $out/proa.img, version $version, root hash $root_hash"

@@ -11,10 +11,16 @@ cd "$(dirname "$0")/.."
 image=${image:-$PWD/build}
 out=${out:-$image/media}
 [ -f "$image/proa.img.zst" ] || { echo "media: no image in $image; run \`make image\`" >&2; exit 1; }
+. buildroot/cache.sh
 . buildroot/release-tool.sh
 export SOURCE_DATE_EPOCH=1735689600 TZ=UTC
 debian=$(PROA_PACKAGES=$image/packages.list buildroot/debian.sh)
 keys=$(keys_folder)
+key=$(cat "$image/proa.img.zst" "$keys/release.pk8" buildroot/media.sh | content_key)
+if [ "$(cat "$out/.key" 2>/dev/null)" = "$key" ] && (cd "$out" && sha256sum --status --check SHA256SUMS 2>/dev/null); then
+    echo "media: $out is up to date"
+    exit
+fi
 mkdir -p "$out/pxe"
 work=$(mktemp -d "$out/work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -59,4 +65,5 @@ qemu-img resize -q "$work/proa.qcow2" 8G
 mv "$work"/proa.{iso,qcow2} "$out"
 cd "$out"
 sha256sum proa.{iso,qcow2} pxe/{vmlinuz,initrd,install.cpio,boot.ipxe} >SHA256SUMS
+echo "$key" >.key
 echo "media: $out/proa.iso, proa.qcow2 and pxe/"

@@ -12,20 +12,13 @@ cd "$(dirname "$0")/.."
 
 # Minutes of processor time, measured on a server with two cores. They hold until a part has
 # shown its own speed.
-declare -A core_minutes=([RocksDB]=14 [kernel]=20 [programs]=18 [image]=1 [boot]=2)
+declare -A core_minutes=([RocksDB]=14 [programs]=18 [image]=1 [boot]=2)
 # What is there when a part is done, whatever it was made of.
 declare -A results=(
     [RocksDB]="$cache_root/rocksdb-*/librocksdb.a"
-    [kernel]="$cache_root/kernel-*/bzImage"
     [programs]='target/x86_64-unknown-linux-gnu/release/proa'
     [image]='build/image.key'
 )
-if [ "${PROA_KERNEL:-}" = ready ]; then
-    core_minutes[kernel]=1
-    results[kernel]="$cache_root/*kernel-*/bzImage"
-    # Whichever kernel it was, its image is one of two.
-    [ -f build/image.key ] || results[image]=build/first/image.key
-fi
 cores=$(nproc)
 
 newest() { compgen -G "$1" | xargs -r ls -td | head -n 1; }
@@ -37,7 +30,7 @@ minutes() { # SECONDS
 
 plan() {
     local part all=0 lines=
-    for part in RocksDB kernel programs image; do
+    for part in RocksDB programs image; do
         compgen -G "${results[$part]}" >/dev/null && continue
         all=$((all + core_minutes[$part]))
         lines+="   $part: $(minutes $((core_minutes[$part] * 60 / cores)))"$'\n'
@@ -55,11 +48,6 @@ steps() {
     RocksDB)
         work=$(newest "$cache_root/rocksdb-build.*")
         echo "$(find "$work/target" -name '*.o' | grep -cE '(small|fast)-..\.o$')" "$(wc -l <"$work/crate/rocksdb_lib_sources.txt")"
-        ;;
-    # make says a line a file, and so many for this configuration.
-    kernel)
-        work=$(newest "$cache_root/kernel-*/build.log")
-        [ -z "$work" ] || echo "$(wc -l <"$work")" 3670
         ;;
     # The link of the last program takes as long as forty others.
     programs)

@@ -44,27 +44,13 @@ copy_listed() {
 move_wrapped() {
     mkdir -p "$tree/usr/libexec/proa"
     mv "$tree"/usr/{bin/hostname,bin/mount.nfs,lib/systemd/system-generators/systemd-fstab-generator} "$tree/usr/libexec/proa"
-    chmod u-s "$tree/usr/libexec/proa/mount.nfs"
 }
 
-# Writes the index by which modprobe succeeds for a built-in driver. The modules of Debian's kernel
-# count as built in, because /init loads them all.
-index_modules() {
-    local offset release directory
-    # The kernel_version field of the x86 boot protocol.
-    offset=$(($(od -An -tu2 -j 526 -N 2 "$kernel/bzImage") + 512))
-    read -r release _ < <(dd if="$kernel/bzImage" bs=1 skip=$offset count=128 status=none | tr '\0' '\n'; echo)
-    directory=$tree/usr/lib/modules/$release
-    mkdir -p "$directory"
-    touch "$directory"/modules.{order,builtin,builtin.modinfo}
-    if [ -f "$kernel/modules.builtin" ]; then
-        cp "$kernel/modules.builtin" "$directory"
-        # Without the aliases of device IDs, which are most of the file.
-        grep -zv '\.alias=.*:' "$kernel/modules.builtin.modinfo" >"$directory/modules.builtin.modinfo"
-    else
-        list buildroot/modules.txt | sed 's|.*|kernel/&.ko|' >"$directory/modules.builtin"
-    fi
-    /sbin/depmod -b "$tree" "$release"
+# Modes must not depend on the builder: only root unpacks setuid bits, and a checkout follows the umask.
+set_modes() {
+    chmod -R u=rwX,go=rX,a-s "$tree"
+    chmod 700 "$tree/root"
+    chmod u+s "$tree"/usr/bin/{mount,sudo,umount}
 }
 
 # Copies the libraries that the programs need, and those that these need.
@@ -104,10 +90,9 @@ lay_out() {
     for folder in bin lib lib64; do ln -s "usr/$folder" "$tree/$folder"; done
     ln -s bin "$tree/usr/sbin"
     ln -s usr/bin "$tree/sbin"
-    mkdir -p "$tree"/etc/{modules-load.d,ssh/sshd_config.d,sudoers.d,sysctl.d,systemd/system,udev/rules.d}
+    mkdir -p "$tree"/etc/{modprobe.d,modules-load.d,ssh/sshd_config.d,sudoers.d,sysctl.d,systemd/system,udev/rules.d}
     # /init bind-mounts these from /var.
-    mkdir "$tree"/{home,opt,srv}
-    mkdir -m 700 "$tree/root"
+    mkdir "$tree"/{home,opt,root,srv}
     ln -s ../var/usrlocal "$tree/usr/local"
     ln -s /run/resolv.conf "$tree/etc/resolv.conf"
     ln -s /proc/self/mounts "$tree/etc/mtab"
@@ -182,7 +167,6 @@ copy_libraries
 gather_cas
 link_tools
 move_wrapped
-index_modules
 # Not through the links that stand there.
 cp -r --remove-destination buildroot/overlay/. "$tree/"
 cp buildroot/units/* "$tree/usr/lib/systemd/system/"
@@ -190,10 +174,9 @@ install -m 755 "$binary" "$tree/usr/bin/proa"
 "$binary" --install-links "$tree"
 enable_units
 check_units
-mkdir -p "$tree/usr/lib/proa"
-# One with modules has them in the initrd alone, so no other kernel can start it: the slot
-# has none then, and runs with whichever the machine was started with.
-if [ ! -d "$kernel/modules" ]; then install -m 644 "$kernel/bzImage" "$tree/usr/lib/proa/vmlinuz"; fi
+# src/boot/modules.rs explains this location.
+cp -r "$kernel" "$tree/usr/lib/x86_64-linux-gnu/kernel"
+ln -s x86_64-linux-gnu/kernel/modules "$tree/usr/lib/modules"
 install -Dm 644 "$keys/keys.json" "$tree/usr/share/proa/keys.json"
 install -Dm 644 "$keys/update-payload-key.pub.pem" "$tree/usr/share/update_engine/update-payload-key.pub.pem"
-echo "$debian"
+set_modes

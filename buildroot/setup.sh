@@ -47,7 +47,7 @@ fi
 packages=(
     # the compiler for RocksDB, what finds its source, and what its bindings are made with
     g++ make python3-minimal libclang-dev
-    # unpacking Debian's kernel
+    # the kernel's modules and the boot files
     binutils kmod xz-utils zstd
     # the root file system and the disk image
     ca-certificates cpio debian-archive-keyring dosfstools e2fsprogs fdisk mmdebstrap mtools squashfs-tools uidmap
@@ -55,17 +55,15 @@ packages=(
     qemu-utils xorriso
     # the keys that payloads are signed with
     openssl
+    # the cache of Cargo's output
+    rsync
     # running it
     qemu-system-x86
 )
-# `make run` boots Debian's kernel unless ours is already built.
-[ "${PROA_KERNEL:-own}" != own ] || packages+=(linux-source-6.12 bc bison flex libelf-dev)
 if [ "${1:-}" = tests ]; then
     packages+=(
         # starting it as a real machine does
         ovmf dnsmasq-base ipxe-qemu
-        # the reference for the kernel configuration
-        linux-config-6.12
         # the bus that tests meet the daemons on, and the clients of others on it
         bsdutils dbus-daemon libglib2.0-bin systemd
         # what the tests compare with

@@ -4,8 +4,8 @@
 # FILE gets what a slot partition holds: a squashfs, and behind it the hash tree
 # that dm-verity checks it with. Prints the root hash, the name of what is in it.
 #
-# Most files are not compressed, so that what is equal in two releases is equal byte by
-# byte: an update then sends the difference. What travels is compressed there.
+# The binary, systemd and the libraries change often and are not compressed, so that an update
+# can send their differences. PROA_SLOT_LEVEL is the zstd level of the other files (default 15).
 set -euo pipefail
 umask 022
 tree=$(realpath "$1") version=$2 out=$(realpath -m "$3")
@@ -18,7 +18,7 @@ fail() { echo "slot: $*" >&2; exit 1; }
 [[ $version =~ ^[0-9]+(\.[0-9]+){0,3}(-[0-9A-Za-z.-]+)?(\+[0-9A-Za-z.-]+)?$ ]] ||
     fail "bad version '$version': expected a form such as 1.2.3 or 1.2.3-rc1"
 
-# The size of a slot partition, set in image.sh.
+# The slots of the oldest installations, which an update cannot enlarge.
 most_bytes=$((${PROA_SLOT_MIB:-192} << 20))
 export SOURCE_DATE_EPOCH=1735689600 TZ=UTC
 
@@ -39,17 +39,16 @@ trap 'rm -f "$order"' EXIT
 while read -r file priority; do
     if [ -e "$tree/$file" ]; then echo "$file $priority"; fi
 done >"$order" <<ENDFILE
-usr/lib/proa/vmlinuz -100
+usr/lib/x86_64-linux-gnu/kernel -100
 usr/share/proa/keys.json -200
 usr/lib/os-release -200
 usr/bin/proa -300
 ENDFILE
-# Installed machines cannot enlarge their slots, so files that are rarely read or changed are compressed.
-rarely_used='subpathname(usr/share/licenses) || subpathname(usr/lib/firmware)'
-for program in btrfs mdadm mkfs.btrfs mkfs.xfs qemu-ga xfs_repair; do rarely_used+=" || pathname(usr/bin/$program)"; done
+often_changed='pathname(usr/bin/proa) || subpathname(usr/lib/systemd) || subpathname(usr/lib/x86_64-linux-gnu)'
 rm -f "$out" "$out.part"
 mksquashfs "$tree" "$out.part" -quiet -no-progress -all-root -noappend -no-xattrs -no-exports \
-    -no-fragments -noI -noD -noF -noX -comp zstd -sort "$order" -action "compressed @ $rarely_used" >/dev/null
+    -no-fragments -noI -noF -noX -comp zstd -Xcompression-level "${PROA_SLOT_LEVEL:-15}" -sort "$order" \
+    -action "uncompressed @ $often_changed" >/dev/null
 "$release_tool" seal "$out.part" --version "$version"
 [ "$(stat -c %s "$out.part")" -le $most_bytes ] ||
     fail "the root file system is larger than a slot of $((most_bytes >> 20)) MiB"

@@ -20,6 +20,9 @@ const PROBE: Duration = Duration::from_secs(6);
 /// The processor's help, for whoever may use it.
 const KVM: &str = "/dev/kvm";
 
+/// A kernel parameter that doubles dm-verity's speed under emulation, where vector instructions are slow.
+pub const SCALAR_SHA: &str = "modprobe.blacklist=sha256_ssse3";
+
 /// Who runs the guest's instructions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accel {
@@ -65,6 +68,26 @@ impl Accel {
             Err(_) => "/dev/kvm does not exist",
             Ok(_) => "/dev/kvm does not work on this host",
         }
+    }
+
+    /// QEMU's CPU model. The emulator copies byte by byte with ERMS, and the other features slow down its MMU.
+    pub fn cpu(self) -> &'static str {
+        match self {
+            Self::Kvm => "max",
+            Self::Tcg => "max,erms=off,fsrm=off,la57=off,mpx=off,pku=off,smap=off",
+        }
+    }
+
+    /// The kernel parameters of a direct boot: the image's defaults, and those that make emulation faster.
+    pub fn kernel_parameters(self) -> String {
+        let defaults = include_str!("../buildroot/kernel-parameters.txt").lines();
+        // With randomized addresses, QEMU translates every program again each time it starts, which triples the
+        // start time of a container. The timer check panics if the host is busy.
+        let emulation = format!(
+            "norandmaps init_on_alloc=0 mitigations=off cryptomgr.notests no_timer_check {SCALAR_SHA}"
+        );
+        let lines = defaults.filter(|line| !line.is_empty() && !line.starts_with('#'));
+        lines.chain((self == Self::Tcg).then_some(emulation.as_str())).collect::<Vec<_>>().join(" ")
     }
 
     /// QEMU's name for it.

@@ -20,7 +20,8 @@ use std::{
 pub fn command_line(size: u8, accel: Accel, extra: &str) -> String {
     let mut words = vec![
         "console=ttyS0".to_owned(),
-        "net.ifnames=0 vsyscall=xonly".to_owned(),
+        "net.ifnames=0".to_owned(),
+        accel.kernel_parameters(),
         // Memory for what the console said before a restart, where image.sh has it, too.
         "memmap=1M$0x8000000 ramoops.mem_address=0x8000000 ramoops.mem_size=0x100000".to_owned(),
         "ramoops.console_size=0x10000".to_owned(),
@@ -127,5 +128,8 @@ mod tests {
         assert!(line.contains("lan://demo?size=5"), "{line}");
         assert!(line.ends_with("etcd.election-timeout=3000 etcd.election-timeout=9000 quiet"), "{line}");
         assert!(!command_line(3, Accel::Kvm, "").contains("election"), "only emulation needs patience");
+        for weakened in ["init_on_alloc=0", "norandmaps", "mitigations=off"] {
+            assert!(line.contains(weakened) && !command_line(3, Accel::Kvm, "").contains(weakened));
+        }
     }
 }

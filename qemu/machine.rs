@@ -21,7 +21,7 @@ use std::{
 
 /// How large a machine's disk is: as always, larger than the image. What is not written
 /// takes no space.
-const DISK_BYTES: u64 = 4 << 30;
+const DISK_BYTES: u64 = 5 << 30;
 
 /// The memory every machine must do with, in MiB, while it has no container.
 pub const MEMORY_MIB: u32 = 256;
@@ -220,10 +220,10 @@ impl Machine {
         let mut words: Vec<String> = Vec::new();
         let mut add = |option: &str, value: &str| words.extend([option.to_owned(), value.to_owned()]);
         // Half the boot time of the default `pc`, whose interrupt links are set up in ACPI
-        // byte code, a second each under emulation.
-        add("-machine", "q35");
+        // byte code, a second each under emulation. Unused controllers would each load their drivers.
+        add("-machine", "q35,sata=off,smbus=off");
         add("-accel", self.plan.accel.name());
-        add("-cpu", "max");
+        add("-cpu", self.plan.accel.cpu());
         add("-m", &self.memory_mib.to_string());
         add("-display", "none");
         add("-kernel", &self.plan.image.kernel().display().to_string());

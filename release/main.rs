@@ -27,7 +27,7 @@ const EXAMPLES: &[&str] = &[
     "proa-release payload --new slot --rsa-key keys/payload-key.pem -o full",
     "proa-release renew keys",
     "proa-release rotate --trusted keys.json --key old.pk8 --new-key new.pk8 --key-set next.json -o signed.json",
-    "proa-release sbom --root build/root --debian DIR --kernel DIR --version 1.1.0 -o sbom.spdx.json",
+    "proa-release sbom --root build/root --debian DIR --version 1.1.0 -o sbom.spdx.json",
     "proa-release seal --version 1.1.0 slot",
     "proa-release sign-image --key release.pk8 --trusted keys.json --disk-bytes 1042284544 -o proa.img.sig proa.img.zst",
 ];
@@ -227,9 +227,9 @@ struct Sbom {
     /// directory of the unpacked Debian packages
     #[argh(option)]
     debian: PathBuf,
-    /// directory of the kernel
-    #[argh(option)]
-    kernel: PathBuf,
+    /// accepted for compatibility; the kernel is one of the Debian packages
+    #[argh(option, long = "kernel")]
+    _kernel: Option<PathBuf>,
     /// version of the image
     #[argh(option)]
     version: String,
@@ -345,8 +345,8 @@ fn rotate(arguments: &Rotate) -> Result<(), Error> {
 }
 
 fn sbom(arguments: &Sbom) -> Result<(), Error> {
-    let Sbom { root, debian, kernel, version, install_licenses, created, output } = arguments;
-    let build = sbom::Build { root, debian, kernel, version };
+    let Sbom { root, debian, version, install_licenses, created, output, .. } = arguments;
+    let build = sbom::Build { root, debian, version };
     if *install_licenses {
         build.install_licenses()?;
     }

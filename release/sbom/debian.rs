@@ -62,7 +62,7 @@ pub fn packages(debian: &Path) -> Result<Vec<Package>, Error> {
     let package = |directory: PathBuf| {
         let paths = read(directory.join("files"))?;
         Ok(Package {
-            component: component(&read(directory.join("control"))?, debian),
+            component: name_kernel(component(&read(directory.join("control"))?, debian)),
             paths: paths.lines().map(|path| path.trim_start_matches("./").to_owned()).collect(),
         })
     };
@@ -73,17 +73,13 @@ fn installed(name: &str) -> Result<Component, Error> {
     Ok(component(&output("dpkg-query", &["--show", CONTROL_FORMAT, name])?, Path::new("/")))
 }
 
-/// The kernel in `directory`: Debian's binary, or Proa's configuration of Debian's source.
-pub fn kernel(directory: &Path) -> Result<Component, Error> {
-    let kernel = match directory.join("modules").exists() {
-        true => Component {
-            texts: [("copyright".to_owned(), directory.join("copyright"))].into(),
-            ..component(&read(directory.join("control"))?, directory)
-        },
-        false => installed("linux-source-6.12")?,
-    };
+/// Gives the kernel, whose package has the version in its name, a constant name.
+fn name_kernel(package: Component) -> Component {
+    if !package.name.strip_prefix("linux-image-").is_some_and(|rest| rest.starts_with(char::is_numeric)) {
+        return package;
+    }
     let license = Some("GPL-2.0-only WITH Linux-syscall-note".to_owned());
-    Ok(Component { name: KERNEL.to_owned(), id: KERNEL.to_owned(), license, ..kernel })
+    Component { name: KERNEL.to_owned(), id: KERNEL.to_owned(), license, ..package }
 }
 
 /// The builder's C and C++ runtime libraries, which are linked into the binary.

@@ -49,8 +49,6 @@ pub struct Build<'a> {
     pub root: &'a Path,
     /// The unpacked Debian packages, from `buildroot/debian.sh`.
     pub debian: &'a Path,
-    /// The kernel's directory, from `buildroot/kernel.sh`.
-    pub kernel: &'a Path,
     /// Version of the image.
     pub version: &'a str,
 }
@@ -79,7 +77,7 @@ impl Build<'_> {
             texts: [("LICENSE".to_owned(), "LICENSE".into())].into(),
             ..Component::default()
         };
-        let mut all = vec![proa, debian::kernel(self.kernel)?];
+        let mut all = vec![proa];
         all.extend(packages.into_iter().map(|package| package.component).filter(is_shipped));
         all.extend(debian::static_libraries()?);
         all.extend(crates::linked()?);

@@ -11,13 +11,14 @@ use super::{KERNEL, LICENSES, PROA, debian::Package, entries};
 use crate::error::{Error, content, file};
 
 /// Files that the build generates, with the components that they are made from.
-const GENERATED: [(&str, &str); 8] = [
+const GENERATED: [(&str, &str); 9] = [
     ("etc/ssl/certs/ca-certificates.crt", "ca-certificates"),
     ("usr/bin/proa", PROA),
     ("usr/lib/os-release", PROA),
     ("usr/lib/proa/aliases", PROA),
     ("usr/lib/proa/disk", PROA),
-    ("usr/lib/proa/vmlinuz", KERNEL),
+    ("usr/lib/x86_64-linux-gnu/kernel/AuthenticAMD.cpio", "amd64-microcode"),
+    ("usr/lib/x86_64-linux-gnu/kernel/GenuineIntel.cpio", "intel-microcode"),
     ("usr/share/proa/keys.json", PROA),
     ("usr/share/update_engine/update-payload-key.pub.pem", PROA),
 ];
@@ -90,7 +91,7 @@ pub fn assign(root: &Path, debian: &Path, packages: &[Package]) -> Result<Vec<En
             owner
         } else if let Some((owner, _)) = package {
             owner
-        } else if path.starts_with("usr/lib/modules/") {
+        } else if path.starts_with("usr/lib/x86_64-linux-gnu/kernel/") {
             KERNEL
         } else if location.is_symlink()
             || Path::new(&path).starts_with(LICENSES)

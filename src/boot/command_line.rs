@@ -4,6 +4,7 @@
 use crate::{
     cluster_key,
     mounts::{self, MountError, RUN_FOLDER, told},
+    sys,
 };
 use proa_base::cmdline::{self, Word};
 use std::{fs, path::Path};
@@ -13,6 +14,18 @@ const COMMAND_LINE: &str = "/proc/cmdline";
 /// The kernel's command line as this boot has it.
 pub fn command_line() -> Vec<Word> {
     cmdline::parse(&fs::read_to_string(COMMAND_LINE).unwrap_or_default())
+}
+
+/// The line that the kernel was started with, including a cluster key.
+pub fn original() -> Result<String, MountError> {
+    let directory = Path::new("/original-proc");
+    let read = || {
+        fs::create_dir_all(directory)?;
+        sys::mount(Path::new("proc"), directory, "proc", 0, "")?;
+        let line = fs::read_to_string(directory.join("cmdline"));
+        sys::unmount(directory).and(line)
+    };
+    told(read(), "read", Path::new(COMMAND_LINE))
 }
 
 /// Covers `/proc/cmdline` with what `change` makes of its line, so that every program

@@ -2,6 +2,7 @@
 //!
 //! Source: the kernel's "initramfs buffer format".
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 /// Names and contents start at multiples of this.
@@ -15,21 +16,25 @@ const FILE: u32 = 0o100644;
 const FOLDERS: [&str; 5] = ["dev", "proc", "run", "sys", "sysroot"];
 
 /// Writes an archive of `/init`, whose bytes are `program`, the folders it needs, and
-/// a file for it to read.
+/// `files` with their parent directories.
 ///
 /// # Errors
 /// What `out` says.
-pub fn write_initramfs(out: &mut impl Write, program: &[u8], file: (&str, &[u8])) -> io::Result<()> {
+pub fn write_initramfs(out: &mut impl Write, program: &[u8], files: &[(String, Vec<u8>)]) -> io::Result<()> {
     let mut inode = 0;
     let mut member = |out: &mut _, name: &str, mode: u32, bytes: &[u8]| {
         inode += 1;
         write_member(out, inode, name, mode, bytes)
     };
-    for folder in FOLDERS {
+    let parents = files.iter().flat_map(|(name, _)| name.match_indices('/').map(|(end, _)| &name[..end]));
+    // Sorted, because the kernel creates no missing parents.
+    for folder in parents.chain(FOLDERS).collect::<BTreeSet<_>>() {
         member(out, folder, FOLDER, &[])?;
     }
     member(out, "init", PROGRAM, program)?;
-    member(out, file.0, FILE, file.1)?;
+    for (name, bytes) in files {
+        member(out, name, FILE, bytes)?;
+    }
     member(out, "TRAILER!!!", 0, &[])
 }
 
@@ -71,7 +76,7 @@ mod tests {
         for length in 0..=5 {
             let program = &b"#!/bin"[..length];
             let mut archive = Vec::new();
-            write_initramfs(&mut archive, program, ("notes", b"[]")).unwrap();
+            write_initramfs(&mut archive, program, &[("a/b/notes".into(), b"[]".into())]).unwrap();
             let folder = tempfile::tempdir().unwrap();
             let mut cpio = Command::new("/usr/bin/cpio")
                 .args(["--quiet", "--extract", "--no-preserve-owner"])
@@ -83,7 +88,7 @@ mod tests {
             assert!(cpio.wait().unwrap().success());
             let init = folder.path().join("init");
             assert_eq!(fs::read(&init).unwrap(), program);
-            assert_eq!(fs::read(folder.path().join("notes")).unwrap(), b"[]");
+            assert_eq!(fs::read(folder.path().join("a/b/notes")).unwrap(), b"[]");
             assert_eq!(fs::metadata(&init).unwrap().permissions().mode() & 0o777, 0o755);
             assert!(FOLDERS.iter().all(|name| folder.path().join(name).is_dir()));
         }

@@ -218,9 +218,10 @@ impl Installation {
         for (source, from, to, bytes) in parts {
             let reader = File::open(source.path()).map_err(file("read", source.path()))?;
             sys::forget(&reader);
-            let (from, _) = source.extent(&from);
+            let (from, source_bytes) = source.extent(&from);
             let to: Vec<(u64, u64)> = to.iter().map(|to| self.empty.disk().extent(to)).collect();
-            let bytes = bytes.unwrap_or(to[0].1);
+            // An updated machine may have a smaller boot partition than a new installation.
+            let bytes = bytes.unwrap_or(to[0].1.min(source_bytes));
             for at in (0..bytes).step_by(PIECE_BYTES) {
                 let piece = &mut piece[..(bytes - at).min(PIECE_BYTES as u64) as usize];
                 reader.read_exact_at(piece, from + at).map_err(file("read", source.path()))?;

@@ -1,7 +1,7 @@
-//! The slot's own kernel: whether it is the one that runs, and starting it when
-//! it is not.
+//! Kernel images and command lines, and the first stage's switch to a kernel without modules. See also [`crate::kexec`].
 
 use crate::{cpio, sys};
+use proa_base::cmdline::{self, Word};
 use proa_update_model::boot_record::Refusal;
 use std::{
     fs::{self, File},
@@ -10,14 +10,19 @@ use std::{
     path::Path,
 };
 
-/// Where a slot keeps its kernel.
+/// The kernel of a release that has all drivers built in and relies on the first stage to start it.
 pub const KERNEL: &str = "usr/lib/proa/vmlinuz";
 
 /// The word of the command line by which a kernel that we start is told its slot.
 pub const SLOT_WORD: &str = "proa.slot";
 
 /// Where the initramfs that we make has the refusals of the stage before.
-const REFUSALS: &str = "refusals.json";
+pub const REFUSALS: &str = "refusals.json";
+
+/// The release of the running kernel.
+pub fn running() -> String {
+    fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
+}
 
 /// The release of the kernel in a bzImage: what `uname -r` says while it runs.
 ///
@@ -55,9 +60,10 @@ pub const TAKE_OVER: (&str, &str) = ("watchdog.open_timeout", "600");
 /// The command line for the slot's kernel: ours, and `words` in place of those that
 /// have the same key.
 pub fn command_line(ours: &str, words: &[(&str, &str)]) -> String {
-    let is_replaced = |word: &&str| words.iter().any(|(key, _)| word.split('=').next() == Some(*key));
-    let ours = ours.split_whitespace().filter(|word| !is_replaced(word)).map(str::to_owned);
-    ours.chain(words.iter().map(|(key, value)| format!("{key}={value}"))).collect::<Vec<_>>().join(" ")
+    let is_replaced = |word: &Word| words.iter().any(|(key, _)| key.replace('_', "-") == word.key);
+    // First, because `--` or an unterminated quote would hide them.
+    let added: String = words.iter().map(|(key, value)| format!("{key}={value} ")).collect();
+    added + &cmdline::partition(ours.trim(), is_replaced).0
 }
 
 /// Loads a kernel beside the running one, with the running program as its `/init`.
@@ -70,7 +76,7 @@ pub fn command_line(ours: &str, words: &[(&str, &str)]) -> String {
 pub fn load(image: &File, command_line: &str, refusals: &[Refusal]) -> io::Result<()> {
     let mut archive = sys::memory_file("initramfs")?;
     let refusals = serde_json::to_vec(refusals).expect("plain data has a JSON form");
-    cpio::write_initramfs(&mut archive, &fs::read("/proc/self/exe")?, (REFUSALS, &refusals))?;
+    cpio::write_initramfs(&mut archive, &fs::read("/proc/self/exe")?, &[(REFUSALS.to_owned(), refusals)])?;
     archive.flush()?;
     archive.seek(SeekFrom::Start(0))?;
     sys::kexec_load(image.as_raw_fd(), archive.as_raw_fd(), command_line)
@@ -88,12 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_next_kernel_is_told_stands_once_and_last() {
+    fn what_the_next_kernel_is_told_stands_once_and_first() {
         let line = command_line(
-            "console=ttyS0  proa.slot=old proa.slots quiet\n",
+            "console=ttyS0  proa.slot=old proa.slots x=\"a  b\" -- single\n",
             &[(SLOT_WORD, "new"), ("a", "b")],
         );
-        assert_eq!(line, "console=ttyS0 proa.slots quiet proa.slot=new a=b");
+        assert_eq!(line, "proa.slot=new a=b console=ttyS0 proa.slots x=\"a  b\" -- single");
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod identity;
 mod install;
 mod interface;
 mod kernel;
+mod kexec;
 mod logs;
 mod mapper;
 mod memory;

@@ -1,6 +1,6 @@
 //! What the console said before the machine last went down, if its memory kept it.
 //!
-//! The kernel keeps its console in a piece of memory that a restart does not
+//! On a panic or a reboot, the kernel saves the end of its log in a piece of memory that a restart does not
 //! touch (ramoops) and shows it after the next start. It is the only word of a
 //! kernel that panicked, or of an `/init` that did not come as far as the disk.
 
@@ -22,46 +22,56 @@ const MOST_BYTES: usize = 64 * 1024;
 const MOST_LOGS: usize = 4;
 
 /// Moves what the kernel kept into `folder`; the name of the file, if there was anything.
-/// A machine boots without it, too.
-pub fn keep(folder: &Path) -> Option<String> {
-    keep_all(Path::new(PSTORE), folder).unwrap_or_else(|error| {
+/// A machine boots without it, too. After a kernel switch, `handed_over` replaces it.
+pub fn keep(folder: &Path, handed_over: Option<String>) -> Option<String> {
+    let kept = fs::create_dir_all(folder).and_then(|()| take(mount()?, folder, handed_over));
+    kept.unwrap_or_else(|error| {
         console::say(format_args!("cannot save the previous boot's log: {error}"));
         None
     })
 }
 
-fn keep_all(pstore: &Path, folder: &Path) -> io::Result<Option<String>> {
-    fs::create_dir_all(folder)?;
-    if !pstore.is_dir() {
-        return Ok(None);
-    }
-    sys::mount(
-        Path::new("pstore"),
-        pstore,
-        "pstore",
-        libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC,
-        "",
-    )?;
-    take(pstore, folder)
+/// The previous boot's log, without removing it. Empty if it cannot be read.
+pub fn peek() -> String {
+    let (_, text) = mount().and_then(read).unwrap_or_default();
+    // `keep` mounts it again if the kernel switch fails.
+    let _ = sys::unmount(Path::new(PSTORE));
+    String::from_utf8_lossy(&text).into_owned()
 }
 
-fn take(pstore: &Path, folder: &Path) -> io::Result<Option<String>> {
+fn mount() -> io::Result<&'static Path> {
+    let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+    sys::mount(Path::new("pstore"), Path::new(PSTORE), "pstore", flags, "").map(|()| Path::new(PSTORE))
+}
+
+/// The records and their text.
+fn read(pstore: &Path) -> io::Result<(Vec<PathBuf>, Vec<u8>)> {
     let mut found: Vec<PathBuf> = fs::read_dir(pstore)?.flatten().map(|entry| entry.path()).collect();
-    // The parts of a kernel's message come last first, and the console, which is
-    // the longest story, is wanted at the end: both is the reverse of the names.
+    // The parts of a dump are numbered from its end.
     found.sort_by(|a, b| b.cmp(a));
-    let mut text = Vec::new();
-    for file in &found {
-        text.extend(fs::read(file)?);
-    }
+    // Only the kernel of an older boot partition records its console, and a dump is never older than that.
+    found.sort_by_key(|path| {
+        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"dmesg"))
+    });
+    let texts: io::Result<Vec<_>> = found.iter().map(fs::read).collect();
+    Ok((found, texts?.concat()))
+}
+
+fn take(pstore: &Path, folder: &Path, handed_over: Option<String>) -> io::Result<Option<String>> {
+    let (found, text) = read(pstore)?;
+    let name = save(&handed_over.map_or(text, String::into_bytes), folder)?;
+    // What is taken away here makes room in that memory.
+    found.iter().try_for_each(fs::remove_file)?;
+    Ok(name)
+}
+
+fn save(text: &[u8], folder: &Path) -> io::Result<Option<String>> {
     if text.is_empty() {
         return Ok(None);
     }
     let name = format!("{PREFIX}{:013}.txt", make_room(folder)? + 1);
     let end = &text[text.len().saturating_sub(MOST_BYTES)..];
     proa_base::file::replace(&folder.join(&name), end)?;
-    // What is taken away here makes room in that memory.
-    found.iter().try_for_each(fs::remove_file)?;
     Ok(Some(name))
 }
 
@@ -91,12 +101,12 @@ mod tests {
         for boot in 1..=6 {
             fs::write(pstore.path().join("console-ramoops-0"), "x".repeat(MOST_BYTES) + &boot.to_string())
                 .unwrap();
-            newest = take(pstore.path(), folder.path()).unwrap();
+            newest = take(pstore.path(), folder.path(), None).unwrap();
             let text = fs::read_to_string(folder.path().join(newest.as_ref().unwrap())).unwrap();
             assert_eq!((text.len(), text.ends_with(&boot.to_string())), (MOST_BYTES, true));
             assert_eq!(fs::read_dir(pstore.path()).unwrap().count(), 0);
         }
-        assert_eq!(take(pstore.path(), folder.path()).unwrap(), None, "nothing was said");
+        assert_eq!(take(pstore.path(), folder.path(), None).unwrap(), None, "nothing was said");
         let mut kept: Vec<_> =
             fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         kept.sort();

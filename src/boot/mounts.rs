@@ -20,7 +20,7 @@ pub const RUN_FOLDER: &str = "/run/proa";
 /// outside the root.
 pub const INIT: &str = "/usr/lib/systemd/systemd";
 
-/// What process 1 is made of: this program, systemd and the libraries.
+/// What process 1 is made of: this program, systemd, and the libraries with the kernel.
 const NEEDED: [&str; 3] = ["usr/bin/proa", "usr/lib/systemd", "usr/lib/x86_64-linux-gnu"];
 
 /// What could not be mounted, made or moved.
@@ -85,12 +85,22 @@ pub fn slot(device: &Path, file_system: &str) -> Result<(), MountError> {
     told(found, "start", &init)
 }
 
+/// Lets drivers load the slot's firmware before the root switch.
+pub fn provide_firmware() -> Result<(), MountError> {
+    let link = Path::new("/lib/firmware");
+    told(
+        fs::create_dir_all("/lib").and_then(|()| symlink(in_new_root("usr/lib/firmware"), link)),
+        "create",
+        link,
+    )
+}
+
 /// Reads what the mounted slot needs to start, so that the kernel checks all of it.
 ///
 /// Mounting reads no file. A block that has rotted would end process 1 later, and the
 /// machine would restart into the same slot for ever: one that is proven spends no
 /// try. (dm-verity's own `restart_on_corruption` would lead there as well.) It is some
-/// 60 MiB, most of which is wanted right after.
+/// 85 MiB, most of which is wanted right after.
 pub fn read_slot() -> Result<(), MountError> {
     NEEDED.iter().try_for_each(|path| read_through(&Path::new(SYSROOT).join(path)))
 }

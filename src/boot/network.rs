@@ -1,4 +1,4 @@
-//! How a machine gets its addresses: by what the kernel has done already, by a small DHCP client,
+//! How a machine gets its addresses: by a static `ip=` from the boot loader, by a small DHCP client,
 //! or by systemd-networkd where the network has more to it.
 
 mod address;
@@ -6,6 +6,7 @@ mod bond;
 mod files;
 mod ip;
 pub mod names;
+pub mod static_ip;
 #[cfg(test)]
 mod tests;
 mod wanted;
@@ -129,7 +130,7 @@ impl Network {
         }
     }
 
-    /// The kernel makes a `bond0` by itself, and what there is keeps its mode.
+    /// An existing bond would keep its mode.
     fn remove_bonds(&self) -> Result<(), MountError> {
         let path = Path::new(BONDS);
         let known = fs::read_to_string(path).unwrap_or_default();
@@ -142,7 +143,7 @@ impl Network {
     }
 }
 
-/// Whether the kernel has done all that the words ask for.
+/// Whether [`static_ip`] has done all that the words ask for.
 fn is_done(wanted: &Wanted, locals: &[Local]) -> bool {
     let mut interfaces = wanted.interfaces.iter();
     let (Some((name, interface)), None) = (interfaces.next(), interfaces.next()) else { return false };

@@ -23,9 +23,9 @@ pub const BOOT: &str = "/boot";
 /// The program that makes the file system.
 const MKFS: &str = "/usr/sbin/mkfs.fat";
 
-/// How long a cluster is on any disk. A partition of 96 MiB has 24 000 of them, far from the
+/// How long a cluster is on any disk. A partition of 256 MiB has 32 000 of them, far from the
 /// numbers at which some firmware takes a FAT for one of another kind.
-const CLUSTER_BYTES: u32 = 4096;
+const CLUSTER_BYTES: u32 = 8192;
 
 /// Makes the file system on `device`, and copies the files of this machine's boot partition there.
 ///

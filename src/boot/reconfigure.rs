@@ -24,7 +24,7 @@ pub fn run(words: &[Word], root: &Path) -> io::Result<Vec<String>> {
     for path in links.chain(GENERATED_FILES.map(Into::into)).filter(|path| path.symlink_metadata().is_ok()) {
         if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
     }
-    crate::network::names::apply(words);
+    crate::network::names::apply(words, &[]);
     let locals = net::locals()?;
     let (network, _) = Network::read(words, &locals);
     network.hostname().map_or(Ok(()), sys::set_hostname)?;

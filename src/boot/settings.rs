@@ -28,8 +28,9 @@ pub fn is_on(words: &[Word], name: &str) -> bool {
 /// machine is given an address in another way or told otherwise.
 pub fn dhcp(words: &[Word], has_address: bool) -> Option<&str> {
     let usual = value(words, "interface");
+    let is_requested = matches!(proa_base::cmdline::last(words, "ip"), Some("dhcp" | "on" | "any" | "both"));
     match value(words, "dhcp") {
-        "" => (!has_address && value(words, "network").is_empty()).then_some(usual),
+        "" => (!has_address && (is_requested || value(words, "network").is_empty())).then_some(usual),
         answer if TRUE.contains(&answer) => Some(usual),
         answer if FALSE.contains(&answer) => None,
         name => Some(name),
@@ -57,7 +58,7 @@ pub enum AfterFailure {
 /// What `panic=` asks for; a failed `/init` is a panic to the machine.
 ///
 /// Source: the kernel's admin-guide, `panic=`: above 0 seconds, 0 for ever,
-/// below 0 at once. Without it the answer is 10 seconds, as in our kernel.
+/// below 0 at once. Without it the answer is 10 seconds.
 pub fn after_failure(words: &[Word]) -> AfterFailure {
     let seconds = proa_base::cmdline::last(words, "panic").and_then(|text| text.parse::<i64>().ok());
     match seconds {
@@ -109,6 +110,7 @@ mod tests {
             ("proa.network=10.77.0.0/16",                 false, None),
             ("proa.network=10.77.0.0/16 proa.dhcp",       false, Some("eth0")),
             ("proa.network=10.77.0.0/16 proa.dhcp=eth1",  true,  Some("eth1")),
+            ("proa.network=10.77.0.0/16 ip=dhcp",         false, Some("eth0")),
             ("proa.dhcp=false",                           false, None),
             ("proa.dhcp=a/b",                             false, Some("eth0")),
         ];

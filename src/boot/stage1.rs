@@ -5,7 +5,8 @@ use crate::{
     console,
     disks::{self, device},
     error::{StartError, cannot},
-    kernel, mapper, modules,
+    kernel, mapper,
+    modules::{Group, INITRAMFS_DIRECTORY, Loader},
     mounts::{self, RUN_FOLDER, SYSROOT, in_new_root},
     sys, unattended, watchdog,
 };
@@ -43,17 +44,22 @@ const MAPPED: &str = "slot";
 pub fn start(began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartError> {
     mounts::early()?;
     open_console();
-    modules::load().iter().for_each(console::say);
+    let drivers = |group, words: &[Word]| Loader::new(Path::new(INITRAMFS_DIRECTORY), &[group], words);
+    drivers(Group::Early, &command_line()).settle();
     // The kernel's own, before QEMU's words are put behind it: the next kernel
     // finds those by itself.
     let line = fs::read_to_string("/proc/cmdline").unwrap_or_default();
     add_words_of_qemu();
     *words = command_line();
 
-    let disks = find_or_install(words)?;
-    let take_over = arm_watchdog(words);
     // The kernel before this one may have chosen the slot and spent its try.
     let chosen = cmdline::last(words, kernel::SLOT_WORD);
+    if chosen.is_some() {
+        // Some drivers stop a running watchdog when they load.
+        watchdog::arm_for_kexec(words);
+    }
+    let disks = drivers(Group::Boot, words).during(|| find_or_install(words))?;
+    let take_over = arm_watchdog(words);
     let next_line = chosen.is_none().then(|| kernel::command_line(&line, take_over.as_slice()));
     let mut why = Vec::new();
     for mut slots in disks {
@@ -114,10 +120,7 @@ pub fn mend_and_tell(slots: &mut Slots) {
 /// without one boots all the same.
 fn arm_watchdog(words: &[Word]) -> Option<(&'static str, &'static str)> {
     let (device, seconds) = watchdog::wanted(words)?;
-    let armed = watchdog::arm(&device, seconds).inspect_err(|error| {
-        console::say(format_args!("cannot arm watchdog {}: {error}", device.display()));
-    });
-    armed.ok().map(|_| kernel::TAKE_OVER)
+    watchdog::arm_or_report(&device, seconds).then_some(kernel::TAKE_OVER)
 }
 
 /// Starts the first of these slots that starts; returns when none does. `next_line` is
@@ -163,7 +166,7 @@ fn mount_slot(slots: &mut Slots, boot: &Boot) -> Result<BootRecord, StartError> 
         version: String::new(),
         root_hash: superblock.root_hash,
         proven,
-        kernel: running_kernel(),
+        kernel: kernel::running(),
         booted_unix_ms: unix_ms(),
         log: None,
         refusals: Vec::new(),
@@ -197,16 +200,12 @@ fn start_other_kernel(line: &str, refusals: &[Refusal]) -> Result<(), StartError
         Err(error) => return Err(cannot("read the slot's kernel")(error)),
     };
     let release = kernel::release_of(&image).map_err(cannot("read the slot's kernel"))?;
-    if release == running_kernel() {
+    if release == kernel::running() {
         return Ok(());
     }
     console::say(format_args!("starting kernel {release}"));
     kernel::load(&image, line, refusals).map_err(cannot("load the slot's kernel"))?;
     Err(cannot("start the slot's kernel")(sys::start_loaded_kernel()))
-}
-
-fn running_kernel() -> String {
-    fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
 
 /// Milliseconds since 1970; 0 with a clock that is before that.

@@ -9,7 +9,9 @@ use crate::{
     growth,
     identity::{self, Identity},
     interface::{self, Claim, InterfaceError},
+    kexec::{self, Handover},
     logs, memory,
+    modules::{self, Group, Loader},
     mounts::{self, MountError, SYSROOT, in_new_root},
     network::{self, Network},
     provisioning, repair, settings, stage1, sys, sysctl, time, udev, units,
@@ -32,8 +34,11 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     thread::{self, JoinHandle},
-    time::Instant,
+    time::{Duration, Instant},
 };
+
+/// How long the watchdog is fed while drivers load. A network adapter can take half a minute per port.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartError> {
     *words = command_line();
@@ -43,6 +48,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     let mut slots = Slots::find(disk)?.ok_or(StartError::NoState { disk: path })?;
     // The first stage may be of an earlier release, which mended less.
     stage1::mend_and_tell(&mut slots);
+    kexec::switch_if_needed(&mut slots, &record, words)?;
     boot_partition::mount(&slots);
     if wipe::is_requested(&slots) {
         return wipe::run(&slots);
@@ -61,7 +67,23 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
         console::say(format_args!("cannot stop the watchdog: {error}"));
     }
     review(known, words).iter().for_each(console::say);
-    network::names::apply(words);
+    tell(mounts::provide_firmware());
+    let mut drivers = Loader::new(&modules::slot_directory(), &[Group::Boot, Group::System], words);
+    watchdog::fed(words, DRIVER_TIMEOUT, || drivers.settle());
+    drivers.during(|| prepare_root(&mut slots, record, words))?;
+    let argument = provisioning::systemd_argument();
+    console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
+    Ok(mounts::switch_root(argument)?)
+}
+
+fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result<(), StartError> {
+    let handover = Handover::read();
+    if handover.is_new_installation {
+        tell(units::add_boot_entry(slots.disk().path()));
+    }
+    modules::create_static_nodes();
+    network::names::apply(words, &handover.adapters);
+    network::static_ip::apply(words);
     // What cannot be listed is asked for once more, which harms nobody.
     let (network, faults) = Network::read(words, &net::locals().unwrap_or_default());
     faults.iter().for_each(console::say);
@@ -70,8 +92,8 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     tell(memory::prevent_thrashing(words));
     // Asking for an address takes longer than all the mounting.
     let claim = begin_claim(words, &network);
-    mount_state(&mut slots, words)?;
-    let record = BootRecord { log: logs::keep(&in_new_root(LOGS_PATH)), ..record };
+    mount_state(slots, words)?;
+    let record = BootRecord { log: logs::keep(&in_new_root(LOGS_PATH), handover.log), ..record };
     stage1::write_record(&record)?;
     if !record.proven
         && let Err(error) = write_attempt(&record)
@@ -87,7 +109,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     }
     let identity = identify(network.hostname())?;
     if let Identity::New(_) = identity {
-        distinguish(&mut slots);
+        distinguish(slots);
     }
     feed_watchdog(words);
     if let Some(claim) = claim {
@@ -104,9 +126,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     check_config_trial();
     tell(udev::start_early_if_needed());
     tell(network.start(Path::new(SYSROOT)));
-    let argument = provisioning::systemd_argument();
-    console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
-    Ok(mounts::switch_root(argument)?)
+    Ok(())
 }
 
 fn check_config_trial() {

@@ -121,11 +121,22 @@ pub fn kexec_load(kernel: RawFd, initramfs: RawFd, command_line: &str) -> io::Re
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// finit_module(2), without parameters for the module.
-pub fn load_module(file: &impl AsRawFd) -> io::Result<()> {
-    // SAFETY: an open file, an empty zero-terminated string, no flags.
-    let result = unsafe { libc::syscall(libc::SYS_finit_module, file.as_raw_fd(), c"".as_ptr(), 0) };
+/// finit_module(2), for a compressed module.
+pub fn load_module(file: &impl AsRawFd, options: &str) -> io::Result<()> {
+    /// Source: linux/module.h, `MODULE_INIT_COMPRESSED_FILE`.
+    const COMPRESSED: libc::c_int = 4;
+    let options = text(options.as_bytes())?;
+    // SAFETY: an open file and a zero-terminated string that outlives the call.
+    let result =
+        unsafe { libc::syscall(libc::SYS_finit_module, file.as_raw_fd(), options.as_ptr(), COMPRESSED) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// mknod(2), for a device that only root may open.
+pub fn make_character_device(path: &Path, major: u32, minor: u32) -> io::Result<()> {
+    let path = text(path.as_os_str().as_bytes())?;
+    // SAFETY: a zero-terminated string that outlives the call.
+    check(unsafe { libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o600, libc::makedev(major, minor)) }).map(drop)
 }
 
 /// A file that is only in memory.
@@ -254,17 +265,30 @@ impl Interface {
             [(libc::SIOCSIFADDR, address), (libc::SIOCSIFNETMASK, mask), (libc::SIOCSIFBRDADDR, broadcast)];
         for (number, value) in values {
             let mut request = self.request();
-            let mut data = [0; 14];
-            // sockaddr_in in its generic form: two bytes of port, the address.
-            for (place, byte) in data[2..6].iter_mut().zip(value.octets()) {
-                *place = byte as libc::c_char;
-            }
-            request.ifr_ifru.ifru_addr =
-                libc::sockaddr { sa_family: libc::AF_INET as libc::sa_family_t, sa_data: data };
+            request.ifr_ifru.ifru_addr = socket_address(value);
             self.ask(number, &mut request)?;
         }
         Ok(())
     }
+
+    /// Adds a default route through a gateway in its network.
+    pub fn add_default_route(&self, gateway: Ipv4Addr) -> io::Result<()> {
+        // SAFETY: all zero is a valid value of this plain structure.
+        let mut route: libc::rtentry = unsafe { std::mem::zeroed() };
+        route.rt_dst = socket_address(Ipv4Addr::UNSPECIFIED);
+        route.rt_genmask = socket_address(Ipv4Addr::UNSPECIFIED);
+        route.rt_gateway = socket_address(gateway);
+        route.rt_flags = libc::RTF_UP | libc::RTF_GATEWAY;
+        // SAFETY: the kernel reads one rtentry, whose only pointer is null.
+        check(unsafe { libc::ioctl(self.socket.as_raw_fd(), libc::SIOCADDRT, &raw const route) }).map(drop)
+    }
+}
+
+/// sockaddr_in in its generic form: two bytes of port, then the address.
+fn socket_address(address: Ipv4Addr) -> libc::sockaddr {
+    let mut data = [0; 14];
+    data[2..6].copy_from_slice(&address.octets().map(|byte| byte as libc::c_char));
+    libc::sockaddr { sa_family: libc::AF_INET as libc::sa_family_t, sa_data: data }
 }
 
 /// A socket for the ARP packets of one interface, without their frames.

@@ -31,6 +31,9 @@ pub fn start_early_if_needed() -> Result<(), MountError> {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let has_files = |name| entries(&in_new_root(name)).next().is_some();
     let is_needed = provisioning::is_pending()
+        // A keyboard or a network adapter that appears late needs udev to load its driver.
+        || Path::new("/sys/bus/usb").exists()
+        || proa_base::nic::list().is_empty()
         || in_new_root("etc/fstab").symlink_metadata().is_ok()
         || ["etc/systemd/system", "etc/udev/rules.d"].into_iter().any(has_files)
         || entries(Path::new("/sys/block")).filter(|it| it.path().join("device").exists()).count() > 1;

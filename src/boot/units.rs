@@ -64,6 +64,17 @@ pub fn add_instance(template: &str, instance: &str) -> Result<(), MountError> {
     link(WANTS, &format!("{template}@.service"), &format!("{template}@{instance}.service"))
 }
 
+/// Schedules the creation of a UEFI boot entry for a newly installed disk.
+pub fn add_boot_entry(disk: &Path) -> Result<(), MountError> {
+    add_instance("boot-entry", &disk.file_name().unwrap_or_default().to_string_lossy())
+}
+
+/// Whether [`add_boot_entry`] has run under this kernel.
+pub fn has_boot_entry(disk: &Path) -> bool {
+    let name = disk.file_name().unwrap_or_default().display();
+    Path::new(WANTS).join(format!("boot-entry@{name}.service")).is_symlink()
+}
+
 fn link(wants: &str, file: &str, unit: &str) -> Result<(), MountError> {
     let folder = Path::new(wants);
     told(fs::create_dir_all(folder), "create", folder)?;

@@ -5,7 +5,7 @@
 //!
 //! Source: the kernel's "watchdog-api".
 
-use crate::settings;
+use crate::{console, settings};
 use proa_base::cmdline::Word;
 use std::{
     fs::{self, File},
@@ -35,14 +35,14 @@ fn device() -> Option<PathBuf> {
 
 /// What the kernel runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Machine {
+pub enum Machine {
     Real,
     Virtual,
 }
 
 impl Machine {
     /// Told by the flags of its processor. Source: x86, CPUID leaf 1, bit 31 of ECX.
-    fn of(cpuinfo: &str) -> Self {
+    pub fn of(cpuinfo: &str) -> Self {
         let flags = cpuinfo.lines().find(|line| line.starts_with("flags"));
         match flags.is_some_and(|flags| flags.split_whitespace().any(|flag| flag == "hypervisor")) {
             true => Self::Virtual,
@@ -124,6 +124,20 @@ pub fn arm(device: &Path, seconds: u32) -> io::Result<Armed> {
     // Closed without a 'V' before it, the watchdog goes on: that is the point.
     file.write_all(b"\0")?;
     Ok(armed)
+}
+
+/// Arms it for a kernel switch, during which nothing feeds it; whether it is armed.
+pub fn arm_for_kexec(words: &[Word]) -> bool {
+    /// A large server needs a minute to start a kernel, and another for its disk controllers.
+    const TIMEOUT_FACTOR: u32 = 3;
+    wanted(words)
+        .is_some_and(|(device, seconds)| arm_or_report(&device, seconds.saturating_mul(TIMEOUT_FACTOR)))
+}
+
+/// Like [`arm`]; whether it is armed. A machine also boots without a watchdog.
+pub fn arm_or_report(device: &Path, seconds: u32) -> bool {
+    let report = |error: &_| console::say(format_args!("cannot arm watchdog {}: {error}", device.display()));
+    arm(device, seconds).inspect_err(report).is_ok()
 }
 
 /// What is nearest to `wanted`, which is refused, of what is accepted, as `able` is. What is

@@ -8,5 +8,6 @@ mod licenses;
 mod manual;
 mod pages;
 mod setup;
+mod shell_blocks;
 mod terms;
 mod tidy;

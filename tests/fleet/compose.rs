@@ -3,7 +3,7 @@
 use std::{env, fs, os::unix::fs::symlink, path::Path, process::Output};
 
 use proa_test_support::compose::{json, projects, run_in};
-use proa_test_support::{etcd::proa, place::said, prerequisites::missing};
+use proa_test_support::{etcd::proa, place::said, prerequisites::skip};
 use serde_json::Value;
 
 fn fleetctl(directory: &Path, arguments: &str) -> Output {
@@ -63,7 +63,7 @@ fn config_agrees_with_docker_compose() {
     let path = env::var_os("PATH").unwrap();
     let Some(reference) = env::split_paths(&path).map(|it| it.join("docker-compose")).find(|it| it.exists())
     else {
-        let _ = missing("docker-compose in PATH");
+        skip("docker-compose in PATH");
         return;
     };
     let (mut valid, mut equal, mut wrongly_accepted) = (0, 0, Vec::new());

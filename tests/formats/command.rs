@@ -109,9 +109,10 @@ fn no_misspelled_key_of_the_samples_goes_unnoticed() {
 #[test]
 #[ignore = "needs a directory of provisioning files in PROA_PROVISIONING_FILES"]
 fn no_misspelled_key_of_a_collection_goes_unnoticed() {
-    let keys = check_directory(Path::new(
-        &std::env::var("PROA_PROVISIONING_FILES").expect("PROA_PROVISIONING_FILES"),
-    ));
+    let Some(directory) = std::env::var_os("PROA_PROVISIONING_FILES") else {
+        return proa_test_support::prerequisites::skip("a directory in PROA_PROVISIONING_FILES");
+    };
+    let keys = check_directory(Path::new(&directory));
     println!("{keys} keys checked");
     assert!(keys > 0);
 }

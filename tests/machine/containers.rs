@@ -69,6 +69,7 @@ fn nothing_of_a_container_outlives_its_unit() {
             break;
         }
         assert!(start.elapsed() < patience, "the laws have not come to an end:\n{journal}\n{}", console());
-        thread::sleep(Duration::from_secs(1));
+        // Each poll starts journalctl on the emulated machine.
+        thread::sleep(Duration::from_secs(5));
     }
 }

@@ -1,7 +1,8 @@
 //! `proactl init`.
 
 use proa_test_support::operator::Operator;
-use proa_test_support::prerequisites::{has_image, image_dir};
+use proa_test_support::page::script;
+use proa_test_support::prerequisites::{has_image, has_media, image_dir};
 
 #[test]
 fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
@@ -33,4 +34,22 @@ fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
     operator.expect_error("proactl init prod --image 'my build/proa.img'", "proa.img exists");
     operator.run("for i in raw prod/proa.img; do for f in key.txt user-data; do mtype -i $i@@1M ::/$f | cmp - old/$f; done; done");
     assert_eq!(operator.run("stat -c %a prod/* .config/proa/prod.identity | sort -u"), "600");
+}
+
+#[test]
+fn the_manuals_commands_create_an_iso_with_valid_user_data() {
+    if !has_media() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let operator = Operator::new(home.path());
+    std::os::unix::fs::symlink(image_dir().canonicalize().unwrap(), home.path().join("build")).unwrap();
+    operator.run("mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519");
+    for words in ["--ssh-key", "--image build"] {
+        operator.run(&script("docs/install.md", words, &[]));
+    }
+    operator.run(
+        "osirrox -indev prod/proa.iso -extract /user-data user-data; grep -Ff .ssh/id_ed25519.pub user-data",
+    );
+    operator.run(&script("docs/provisioning-formats.md", "config validate", &[]));
 }

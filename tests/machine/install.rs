@@ -26,7 +26,7 @@ use proa_update_model::layout;
 const PAGE: &str = "docs/install.md";
 
 /// How large the disk is that is installed on.
-const DISK_BYTES: u64 = 3 << 30;
+const DISK_BYTES: u64 = 4 << 30;
 
 /// What `sgdisk` says of a disk.
 fn sgdisk(option: &str, disk: &Path) -> String {
@@ -78,8 +78,8 @@ fn a_machine_installs_itself_from_a_stick() {
             &[
                 "proa-install: /dev/vdz is not a disk on this machine; available disks",
                 "DISK SIZE MODEL SERIAL HOLDS",
-                "/dev/vda 1.0 GB - no0 Proa (EFI-SYSTEM, SLOT-A, SLOT-B, STATE); this is the boot disk",
-                "/dev/vdb 3.2 GB - no1 nothing",
+                "/dev/vda 1.9 GB - no0 Proa (EFI-SYSTEM, SLOT-A, SLOT-B, STATE); this is the boot disk",
+                "/dev/vdb 4.3 GB - no1 nothing",
             ]
             .map(str::to_owned)[..]
         )

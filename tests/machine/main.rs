@@ -1,7 +1,7 @@
 //! Machines of the built image, in QEMU or in namespaces.
 //!
-//! `PROA_IMAGE_DIR` is the directory of the image (default: `build`). Run these tests with
-//! `--test-threads=1`: an emulated machine needs a CPU. The ignored ones belong to `make prove`.
+//! `PROA_IMAGE_DIR` is the directory of the image (default: `build`). `tests/plan.txt` has the
+//! CPU share of each test, and the stages of `make prove` that run the ignored ones.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -14,6 +14,7 @@ mod demo;
 mod docker_compat;
 mod exec;
 mod image_cleanup;
+mod image_files;
 mod ingress;
 mod init;
 mod install;

@@ -6,8 +6,11 @@ use std::process::{Output, Stdio};
 
 use proa_test_support::etcd::{proa, wait_for};
 use proa_test_support::namespaces;
+use proa_test_support::page::script;
 use proa_test_support::place::said;
 use proa_test_support::userland::{Cluster, FLEET_PORT};
+
+const PAGE: &str = "docs/ssh.md";
 
 /// Shell functions for the client. The name of the known hosts file needs quoting.
 const PRELUDE: &str = r#"
@@ -53,7 +56,7 @@ fn ssh_runs_only_while_a_key_is_authorized() {
     machine.ask("systemctl start sshd-keys && ! systemctl list-jobs | grep sshd.service");
     refused(&cluster, "ssh core@10.99.0.1 true", "Connection refused");
 
-    machine.ask(&format!("echo '{key}' >>/home/core/.ssh/authorized_keys"));
+    machine.ask(&script(PAGE, "install -d", &[("ssh-ed25519 AAAA... you@example.com", &key)]));
     eventually(&cluster, "ssh -o StrictHostKeyChecking=accept-new core@10.99.0.1 true");
     sessions(&cluster);
     fleetctl(&cluster);
@@ -98,6 +101,12 @@ fn fleetctl(cluster: &Cluster) {
     fs::write(cluster.place.path("web.service"), "[Service]\nExecStart=/usr/bin/sleep 999\n").unwrap();
     ask(cluster, "export FLEETCTL_TUNNEL=10.99.0.1; fleetctl start web.service");
     assert_eq!(ask(cluster, "echo input | fleetctl --tunnel=10.99.0.1 ssh web head -c 2"), "in");
+    let address = ("10.0.0.11", "10.99.0.1");
+    ask(cluster, &script(PAGE, "scp web.service", &[address, ("scp ", "scp $options ")]));
+    cluster.machines[0].ask("test -s /home/core/web.service");
+    let block = script(PAGE, "fleetctl ssh web", &[address, ("4f1d7c02", "00000001")]);
+    let output = ask(cluster, &format!("export FLEETCTL_TUNNEL=10.99.0.1\n{block}"));
+    assert!(output.contains("load average") && output.contains("web.service"), "{output}");
 
     let identity = cluster.place.person("key", "anna", "operator", "1");
     let at =

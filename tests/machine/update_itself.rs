@@ -1,13 +1,10 @@
 //! Machines that are not as their updater would like them take an update all the same: one with
 //! an earlier release of Proa, and one whose clock is years off.
 //!
-//! `PROA_IMAGE_DIR` names the folder of the image (build), `PROA_RELEASED` one with an earlier
-//! image and the keys that its machines trust.
+//! `PROA_IMAGE_DIR` names the folder of the image (build).
 
 use std::{
-    env,
     fs::{self, File},
-    path::PathBuf,
     time::SystemTime,
 };
 
@@ -16,42 +13,62 @@ use proa_test_support::console::{Machine, UEFI, card, stick};
 use proa_test_support::own_update;
 use proa_test_support::own_update::update;
 use proa_test_support::pki::Ca;
-use proa_test_support::prerequisites::{has_image, image_dir, missing};
+use proa_test_support::prerequisites::{has_image, image_dir};
 use proa_test_support::publisher::{HOST, Publisher};
-use proa_test_support::time_server;
+use proa_test_support::{released, time_server};
 
-/// How large a disk is, of which the image takes a third.
+/// How large a disk is.
 const DISK_BYTES: u64 = 3 << 30;
 
 /// Writes a line each time it starts.
 const UNIT: &str = "[Service]\\nExecStart=/bin/sh -c 'echo started >>/var/lib/starts; exec sleep 1000000'\\n";
 
-/// Data and units are there after the update, and after the way back.
+#[test]
+fn a_machine_of_the_last_release_updates_and_rolls_back() {
+    update_and_roll_back(released::LATEST, "");
+}
+
 #[test]
 #[ignore = "long: make prove"]
-fn a_machine_of_an_earlier_release_keeps_what_it_has() {
-    if !has_image() {
-        return;
-    }
-    let Some(released) = env::var_os("PROA_RELEASED").map(PathBuf::from) else {
-        let _ = missing("PROA_RELEASED, the directory of an earlier image with its keys");
-        return;
-    };
+fn a_machine_of_74cbff3_updates_and_rolls_back() {
+    update_and_roll_back("74cbff3", &format!("-bios {UEFI}"));
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn a_machine_of_d57e6c4_updates_and_rolls_back() {
+    update_and_roll_back("d57e6c4", &format!("-bios {UEFI} -m 256"));
+}
+
+/// Data, units and interface names are the same after the update, and after the rollback.
+fn update_and_roll_back(commit: &str, hardware: &str) {
+    let Some(unpacked) = released::unpack(commit) else { return };
+    let released = unpacked.path();
     let dir = tempfile::tempdir().unwrap();
-    let image = Image::open(&released).unwrap_or_else(|error| panic!("{error}"));
+    let image = Image::open(released).unwrap_or_else(|error| panic!("{error}"));
     let accel = Accel::find(&image, dir.path()).unwrap();
-    let disk = stick(&image, dir.path(), "proa.autologin etcd.discovery=lan://kept?size=1\n");
+    let disk = stick(
+        &image,
+        dir.path(),
+        "proa.autologin proa.ntp=false proa.dhcp=eth0 etcd.discovery=lan://kept?size=1\n",
+    );
     File::options().write(true).open(&disk).unwrap().set_len(DISK_BYTES).unwrap();
-    let mut machine = Machine::start(accel, &[&disk], &disk, &[]);
+    // Both the PCI addresses and the order of Debian's modules would make the e1000 eth0.
+    let adapters = "-netdev user,id=a,restrict=on,net=10.0.3.0/24 -device e1000,netdev=a,romfile= \
+                    -netdev user,id=b -device virtio-net-pci,netdev=b,romfile=";
+    let arguments: Vec<&str> = adapters.split_whitespace().chain(hardware.split_whitespace()).collect();
+    let mut machine = Machine::with(accel, &[&disk], &disk, &[], &arguments);
+    machine.log_in();
 
     machine.run("until etcdctl put first 1; do sleep 1; done");
     machine.run("for i in $(seq 20); do etcdctl put data/$i \"$(head -c 3000 /dev/urandom | base64 -w 0)\"; done; etcdctl del data/7");
     machine.run(&format!("printf \"{UNIT}\" >/tmp/starts.service"));
     let (printed, status) = machine.run("until fleetctl start /tmp/starts.service; do sleep 1; done");
     assert_eq!(status, 0, "{printed}");
-    let state = "cat /etc/machine-id; etcdctl get --prefix data/ | sha256sum; etcdctl member list";
+    let state = "cat /etc/machine-id /sys/class/net/eth0/address /sys/class/net/eth1/address; \
+                 etcdctl get --prefix data/ | sha256sum; etcdctl member list";
     let before = machine.run(state).0;
-    assert!(before.contains("started"), "{before}");
+    assert!(before.contains("started") && before.matches("52:54:00").count() == 2, "{before}");
     // What fleetctl says may be from before a restart.
     let has_started = |times: u8| {
         format!(
@@ -67,6 +84,9 @@ fn a_machine_of_an_earlier_release_keeps_what_it_has() {
     update(&mut machine, &publisher, "");
     machine.run(&has_started(2));
     assert_eq!(machine.run(state).0, before);
+    machine.run_all(
+        "ls /lib/modules/$(uname -r); dmesg | grep 'heap alloc:on'; ip link add test type wireguard",
+    );
 
     // What the new release wrote, the old one reads.
     machine.run("etcdctl put first 2");

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# A release with another kernel, on which its binary does nothing for ever: whoever
-# armed the watchdog before that kernel started has to do it again.
+# A release whose kernel waits forever, before /init and the watchdog's driver start.
 set -euo pipefail
-"$(dirname "$0")/kernel-other.sh" "$1"
-"$(dirname "$0")/init-hang.sh" "$1"
+"$(dirname "$0")/kernel-panic.sh" "$1"
+echo root=/dev/sdz rootwait >>"$1/usr/lib/x86_64-linux-gnu/kernel/parameters"

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proa_qemu::{Accel, Image, spawn};
+use proa_qemu::{Accel, Image, accel::SCALAR_SHA, spawn};
 
 /// Longer than a start and an installation take on a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(300);
@@ -51,9 +51,19 @@ impl Machine {
     pub fn with(accel: Accel, disks: &[&Path], first: &Path, long: &[&Path], more: &[&str]) -> Self {
         let mut command = Command::new(spawn::QEMU);
         command
-            .args(["-machine", "q35", "-accel", accel.name(), "-cpu", "max", "-m", "512"])
+            .args(["-machine", "q35", "-accel", accel.name(), "-cpu", accel.cpu(), "-m", "512"])
             .args(["-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio"])
             .args(more);
+        if accel == Accel::Tcg {
+            // The effect of `norandmaps` in `Accel::kernel_parameters`, for machines that boot through firmware.
+            command.args([
+                "-fw_cfg",
+                "name=opt/io.systemd.credentials/sysctl.extra,string=kernel.randomize_va_space=0",
+            ]);
+            if !more.iter().any(|argument| argument.contains("opt/proa/cmdline")) {
+                command.args(["-fw_cfg", &format!("name=opt/proa/cmdline,string={SCALAR_SHA}")]);
+            }
+        }
         for (number, disk) in disks.iter().enumerate() {
             let drive = format!("file={},if=none,id=disk{number},format=raw,cache=unsafe", disk.display());
             let rank = if *disk == first { 1 } else { 2 + number };

@@ -14,7 +14,7 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The binary under test.
 pub fn proa() -> PathBuf {
-    std::env::var_os("PROA_BIN").map_or_else(
+    std::env::var_os("PROA_BIN").filter(|path| !path.is_empty()).map_or_else(
         || {
             // Cargo puts test binaries into `deps`, below the directory of the package's binaries.
             let test = std::env::current_exe().unwrap();

@@ -16,8 +16,16 @@ use crate::prerequisites::image_dir;
 pub const PATIENCE: Duration = Duration::from_secs(600);
 
 /// The releases of tests/releases that no machine may keep.
-pub const BAD_RELEASES: [&str; 6] =
-    ["kernel-crash", "kernel-hang", "init-crash", "init-hang", "store-dead", "unit-dead"];
+pub const BAD_RELEASES: [&str; 8] = [
+    "kernel-crash",
+    "kernel-hang",
+    "kernel-invalid",
+    "kernel-panic",
+    "init-crash",
+    "init-hang",
+    "store-dead",
+    "unit-dead",
+];
 
 /// The bad releases to try: those that `PROA_BAD_RELEASES` names (`all` for every one),
 /// else `usual`.

@@ -43,9 +43,9 @@ impl Operator {
         command
     }
 
-    /// Whether a script succeeds, and its output. It is killed after three times the timeout.
+    /// Whether a script succeeds, and its output. It is killed after five times the timeout.
     pub fn attempt(&self, script: &str) -> (bool, String) {
-        let limited = format!("exec timeout {} bash --norc -euc \"$0\"", 3 * TIMEOUT.as_secs());
+        let limited = format!("exec timeout {} bash --norc -euc \"$0\"", 5 * TIMEOUT.as_secs());
         let output = self.command(&limited).arg(script).output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
     }

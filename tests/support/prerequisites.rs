@@ -7,7 +7,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -28,6 +28,12 @@ pub fn image_dir() -> PathBuf {
 pub fn has_image() -> bool {
     let dir = image_dir();
     dir.join("proa.img").exists() || missing(&format!("an image in {}; run `make image`", dir.display()))
+}
+
+/// Requires the image and its installation media.
+#[must_use]
+pub fn has_media() -> bool {
+    has_image() && (image_dir().join("media/proa.iso").exists() || missing("`make media`"))
 }
 
 /// Requires the host's root user, for control groups and loop devices. Any other user runs the
@@ -71,13 +77,18 @@ pub fn as_root_in_namespaces() -> bool {
 pub fn missing(what: &str) -> bool {
     let test = test_name();
     assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "{test} requires {what}");
-    let line = format!("SKIPPED {test}: requires {what}\n");
+    skip(what);
+    false
+}
+
+/// Reports that the current test is skipped without `what`, which the setup cannot provide even in CI.
+pub fn skip(what: &str) {
+    let line = format!("SKIPPED {}: requires {what}\n", test_name());
     // The test harness would capture `eprintln!`, and hide it because the test passes.
     std::io::stderr().write_all(line.as_bytes()).unwrap();
     if let Some(path) = env::var_os("PROA_SKIPPED") {
         File::options().create(true).append(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
     }
-    false
 }
 
 /// The test harness names each thread after its test.
@@ -103,16 +114,22 @@ fn run_again(launchers: &[Vec<&str>], requirement: &str) -> bool {
     let works =
         |launcher: &&Vec<&str>| command(launcher).arg("true").output().is_ok_and(|ran| ran.status.success());
     let Some(launcher) = launchers.iter().find(works) else { return missing(requirement) };
-    let output = command(launcher)
+    let mut child = command(launcher)
         .arg("env")
         .args(child_environment())
         .arg(env::current_exe().unwrap())
         .args(["--exact", &test_name(), "--include-ignored", "--nocapture"])
-        .output()
+        .stdout(Stdio::piped())
+        .spawn()
         .unwrap();
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && out.contains(" 1 passed;"), "{out}\n{err}");
-    print!("{out}{err}");
+    // Line by line, so that a test that times out has a log.
+    let mut has_run = false;
+    for line in BufReader::new(child.stdout.take().unwrap()).split(b'\n') {
+        let line = String::from_utf8_lossy(&line.unwrap()).into_owned();
+        has_run |= line.contains(" 1 passed;");
+        println!("{line}");
+    }
+    assert!(child.wait().unwrap().success() && has_run, "the test failed in its child process");
     false
 }
 

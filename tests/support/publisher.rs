@@ -87,10 +87,7 @@ impl Publisher {
         let folder = self.dir.join(version);
         fs::create_dir_all(&folder).unwrap();
         let slot = folder.join("slot");
-        let mut variant = Command::new("buildroot/variant.sh");
-        variant.arg(version).arg(&slot).env("PROA_ROOT", image.join("root"));
-        variant.args(hook.map(|name| format!("tests/releases/{name}.sh")));
-        run(&mut variant);
+        make_slot(image, version, hook, &slot);
 
         let keys = self.keys.clone().unwrap_or_else(|| image.join("keys"));
         let release = folder.join("release.json");
@@ -126,6 +123,13 @@ impl Publisher {
     pub fn lose_whole(&self, version: &str) {
         fs::remove_file(self.omahad.packages.join(format!("full-{version}.payload"))).unwrap();
     }
+}
+
+/// Packs the image's tree as another version, changed by a script of `tests/releases`.
+pub fn make_slot(image: &Path, version: &str, hook: Option<&str>, slot: &Path) {
+    let mut variant = Command::new("buildroot/variant.sh");
+    variant.arg(version).arg(slot).env("PROA_ROOT", image.join("root")).env("PROA_SLOT_LEVEL", "3");
+    run(variant.args(hook.map(|name| format!("tests/releases/{name}.sh"))));
 }
 
 /// The tool beside the released binary.

@@ -42,6 +42,15 @@ pub fn get(address: &str) -> io::Result<String> {
 
 /// Sends requests to the addresses in turn while `event` runs.
 pub fn record<T>(addresses: &[&str], event: impl FnOnce() -> T) -> (T, Vec<Sample>) {
+    record_every(INTERVAL, addresses, event)
+}
+
+/// Like [`record`], at another rate.
+pub fn record_every<T>(
+    interval: Duration,
+    addresses: &[&str],
+    event: impl FnOnce() -> T,
+) -> (T, Vec<Sample>) {
     thread::scope(|scope| {
         let ((stop, stopped), (sender, samples)) = (channel::<()>(), channel());
         scope.spawn(move || {
@@ -53,7 +62,7 @@ pub fn record<T>(addresses: &[&str], event: impl FnOnce() -> T) -> (T, Vec<Sampl
                         get(address).map_err(|error| io::Error::other(format!("{address}: {error}")));
                     sender.send(Sample { started, latency: started.elapsed(), result })
                 });
-                if stopped.recv_timeout((INTERVAL * number).saturating_sub(start.elapsed()))
+                if stopped.recv_timeout((interval * number).saturating_sub(start.elapsed()))
                     != Err(RecvTimeoutError::Timeout)
                 {
                     break;
@@ -69,8 +78,15 @@ pub fn record<T>(addresses: &[&str], event: impl FnOnce() -> T) -> (T, Vec<Sampl
 /// Like [`record`], and asserts that no request fails.
 #[track_caller]
 pub fn without_failures<T>(what: &str, addresses: &[&str], event: impl FnOnce() -> T) -> T {
-    let start = Instant::now();
     let (value, samples) = record(addresses, event);
+    assert_no_failures(what, &samples);
+    value
+}
+
+/// Prints a summary of the requests, and asserts that none failed.
+#[track_caller]
+pub fn assert_no_failures(what: &str, samples: &[Sample]) {
+    let start = samples.iter().map(|sample| sample.started).min().unwrap();
     let failed: Vec<_> = samples
         .iter()
         .filter_map(|it| Some((it.started - start, it.result.as_ref().err()?.to_string())))
@@ -78,5 +94,4 @@ pub fn without_failures<T>(what: &str, addresses: &[&str], event: impl FnOnce() 
     let slowest = samples.iter().map(|sample| sample.latency).max().unwrap();
     println!("{what}: {} of {} requests failed; the slowest took {slowest:.2?}", failed.len(), samples.len());
     assert!(failed.is_empty(), "{what}: {:?}", &failed[..failed.len().min(20)]);
-    value
 }

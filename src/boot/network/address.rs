@@ -53,6 +53,11 @@ impl Address {
         self.ip
     }
 
+    /// The prefix length in bits.
+    pub fn prefix(self) -> u8 {
+        self.prefix
+    }
+
     /// Whether `other` is in the same network.
     pub fn reaches(self, other: IpAddr) -> bool {
         let (own, other, bits) = match (self.ip, other) {

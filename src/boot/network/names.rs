@@ -1,12 +1,11 @@
 //! Interface names: `ifname=`, and the order of the `ethN` names.
 
 use std::time::{Duration, Instant};
-use std::{fs, io, path::Path};
 
 use proa_base::cmdline::Word;
 use proa_base::nic::{self, Nic, parse_mac};
 
-use crate::{console, mounts::in_new_root, sys};
+use crate::{console, sys};
 
 /// The drivers that every release has. Their adapters are numbered first, so that an update with a new driver
 /// renames no interface. Do not extend this list.
@@ -43,13 +42,15 @@ fn assignments(words: &[Word]) -> impl Iterator<Item = (&str, String)> {
     words.iter().filter(|word| word.key == "ifname").filter_map(|word| parse(word.value.as_deref()?).ok())
 }
 
-/// The old and new name of each adapter that must be renamed.
-fn plan(nics: &[Nic], words: &[Word]) -> Vec<(String, String)> {
+/// The old and new name of each adapter that must be renamed. `previous` lists the MAC addresses in the order in
+/// which the boot partition's kernel found them.
+fn plan(nics: &[Nic], words: &[Word], previous: &[String]) -> Vec<(String, String)> {
     let mut nics: Vec<&Nic> = nics.iter().collect();
     let mut numbers: Vec<u32> =
         nics.iter().filter_map(|nic| nic.name.strip_prefix("eth")?.parse().ok()).collect();
     numbers.sort_unstable_by(|a, b| b.cmp(a));
-    nics.sort_by_key(|nic| !ORIGINAL_DRIVERS.contains(&nic.driver.as_str()));
+    let position = |nic: &Nic| previous.iter().position(|mac| *mac == nic.mac).unwrap_or(usize::MAX);
+    nics.sort_by_key(|nic| (!ORIGINAL_DRIVERS.contains(&nic.driver.as_str()), position(nic)));
     let mut default_name = |nic: &Nic| {
         let number =
             nic.name.strip_prefix("eth").and_then(|it| it.parse::<u32>().ok()).and_then(|_| numbers.pop());
@@ -96,11 +97,8 @@ pub fn resolve(words: &[Word], nics: &[Nic]) -> Vec<Word> {
         .collect()
 }
 
-/// Gives the adapters their firmware and their names. Errors are reported, and the boot continues.
-pub fn apply(words: &[Word]) {
-    if let Err(error) = provide_firmware() {
-        console::say(format_args!("cannot load the network adapters' firmware: {error}"));
-    }
+/// Gives the adapters their names. Errors are reported, and the boot continues.
+pub fn apply(words: &[Word], previous: &[String]) {
     let (mut missing, deadline) = (selected(words), Instant::now() + DETECTION_TIMEOUT);
     let nics = loop {
         let nics = nic::list();
@@ -121,7 +119,8 @@ pub fn apply(words: &[Word]) {
             .is_ok()
     };
     // Through temporary names, because two adapters may swap theirs.
-    let mut renames: Vec<_> = (0..).map(|index| format!("rename{index}")).zip(plan(&nics, words)).collect();
+    let mut renames: Vec<_> =
+        (0..).map(|index| format!("rename{index}")).zip(plan(&nics, words, previous)).collect();
     renames.retain(|(temporary, (old, _))| rename(old, temporary));
     for (temporary, (old, new)) in renames {
         if !rename(&temporary, &new) {
@@ -130,29 +129,21 @@ pub fn apply(words: &[Word]) {
     }
 }
 
-/// Most drivers load firmware when the interface comes up. `ice` does so when it probes, before the slot is mounted.
-fn provide_firmware() -> io::Result<()> {
-    if std::process::id() != 1 {
-        return Ok(());
-    }
-    fs::create_dir_all("/lib")?;
-    std::os::unix::fs::symlink(in_new_root("usr/lib/firmware"), "/lib/firmware")?;
-    let driver = Path::new("/sys/bus/pci/drivers/ice");
-    let entries = fs::read_dir(driver)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|it| it.file_name().into_string().ok());
-    let mut devices: Vec<String> = entries.filter(|name| name.contains(':')).collect();
-    devices.sort();
-    ["unbind", "bind"]
-        .iter()
-        .try_for_each(|action| devices.iter().try_for_each(|it| fs::write(driver.join(action), it)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn adapters_keep_the_order_of_the_installed_kernel() {
+        let nics = [("eth0", "a", "e1000"), ("eth1", "b", "virtio_net")].map(|(name, mac, driver)| Nic {
+            name: name.into(),
+            mac: mac.into(),
+            driver: driver.into(),
+        });
+        assert_eq!(plan(&nics, &[], &["a".into(), "b".into()]), []);
+        let swap = [("eth1".into(), "eth0".into()), ("eth0".into(), "eth1".into())];
+        assert_eq!(plan(&nics, &[], &["b".into(), "a".into()]), swap);
+    }
 
     #[test]
     fn names_follow_ifname_and_survive_new_drivers() {
@@ -172,7 +163,7 @@ mod tests {
                 driver: driver.into(),
             };
             let nics: Vec<Nic> = drivers.split(' ').enumerate().map(nic).collect();
-            let renames = plan(&nics, &proa_base::cmdline::parse(line));
+            let renames = plan(&nics, &proa_base::cmdline::parse(line), &[]);
             assert_eq!(
                 renames.iter().map(|(old, new)| format!("{old}>{new}")).collect::<Vec<_>>().join(" "),
                 want,

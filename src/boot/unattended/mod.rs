@@ -17,6 +17,7 @@ use proa_update_disk::{Disk, Slots};
 
 use crate::boot_partition::WORDS_FILE;
 use crate::error::file;
+use crate::modules::INITRAMFS_DIRECTORY;
 use crate::provisioning::BOOT_FILES;
 use crate::{cluster_key, command_line, console, mapper, new_boot_partition, settings, sys, units};
 use medium::Medium;
@@ -35,7 +36,7 @@ const NOT_SAVED: [&str; 15] = [
     "console",
     "earlyprintk",
     "gpt",
-    "init_on_alloc",
+    "init-on-alloc",
     "initrd",
     "memmap",
     "net.ifnames",
@@ -69,6 +70,7 @@ pub fn run() -> Result<bool> {
     let device = File::options().write(true).open(disk.path())?;
     let table =
         write_partitions(&image, disk_bytes, &device, disk.bytes()).map_err(file("write to", disk.path()))?;
+    let defaults = fs::read_to_string(Path::new(INITRAMFS_DIRECTORY).join("parameters"))?;
     let (start, bytes) = boot_extent(&table, disk_bytes)?;
     let boot = mapper::make_linear(MAPPED, disk.path(), start, bytes)?;
     new_boot_partition::with_mounted(&boot, |directory| {
@@ -76,14 +78,14 @@ pub fn run() -> Result<bool> {
             let copy = fs::read(medium.path().join(name)).and_then(|it| fs::write(directory.join(name), it));
             copy.map_err(file("copy", Path::new(name)))?;
         }
-        new_boot_partition::put(directory, Some(&saved_parameters(&line)), keys.as_ref())
+        new_boot_partition::put(directory, Some(&saved_parameters(&line, &defaults)), keys.as_ref())
     })?;
     mapper::remove(MAPPED)?;
     device.sync_all()?;
     device.write_all_at(&table, 0)?;
     device.sync_all()?;
     disk.reread()?;
-    units::add_instance("boot-entry", &disk.path().file_name().unwrap_or_default().to_string_lossy())?;
+    units::add_boot_entry(disk.path())?;
     console::say(format_args!(
         "installed Proa on {}; its parameters are in {WORDS_FILE}",
         disk.path().display()
@@ -130,10 +132,15 @@ fn boot_extent(table: &[u8], image_bytes: u64) -> Result<(u64, u64)> {
     Ok(extent.ok_or("the image has no boot partition")?)
 }
 
-/// The parameters that the machine needs when it later boots from its own disk.
-fn saved_parameters(line: &str) -> String {
-    let is_dropped =
-        |word: &Word| cluster_key::holds_key(word) || NOT_SAVED.iter().any(|it| word.key.starts_with(it));
+/// The parameters that the machine needs when it later boots from its own disk. Each release brings its own
+/// `defaults`.
+fn saved_parameters(line: &str, defaults: &str) -> String {
+    let defaults = cmdline::parse(defaults);
+    let is_dropped = |word: &Word| {
+        cluster_key::holds_key(word)
+            || defaults.contains(word)
+            || NOT_SAVED.iter().any(|it| word.key.starts_with(it))
+    };
     cmdline::partition(line.split(" -- ").next().unwrap_or_default(), is_dropped).0.trim().to_owned()
 }
 
@@ -141,10 +148,10 @@ fn saved_parameters(line: &str) -> String {
 mod tests {
     #[test]
     fn the_loaders_own_parameters_are_not_saved() {
-        let line = "gpt vmlinuz initrd=initrd console=ttyS0 ip=eth0:dhcp proa.install-overwrite proa.key=x \
+        let line = "gpt oops=panic init_on_alloc=0 vmlinuz initrd=initrd console=ttyS0 ip=eth0:dhcp proa.install-overwrite proa.key=x \
                     fleet.metadata=\"a=b c\" BOOTIF=01-02 cloud-config-url=http://a/b -- single";
         assert_eq!(
-            super::saved_parameters(line),
+            super::saved_parameters(line, "oops=panic"),
             "ip=eth0:dhcp fleet.metadata=\"a=b c\" cloud-config-url=http://a/b"
         );
     }

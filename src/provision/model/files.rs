@@ -16,7 +16,7 @@ const FOREIGN_BOOT: &str = "/boot /oem /usr/share/oem";
 const PROTECTED: &str = "/bin /dev /lib /lib64 /proc /sbin /sys /usr /etc/machine-id /var/lib/proa/config \
     /var/lib/proa/key /var/lib/proa/machine-id /var/lib/proa/top";
 /// Paths that nothing on Proa reads.
-const UNREAD: [(&str, &str); 10] = [
+const UNREAD: [(&str, &str); 9] = [
     ("/etc/docker/daemon.json", "use docker.registry-mirror and docker.insecure-registry"),
     ("/etc/zincati", "Proa has no Zincati; use the update settings"),
     (
@@ -24,7 +24,6 @@ const UNREAD: [(&str, &str); 10] = [
         "Proa's network files belong in /etc/systemd/network",
     ),
     ("/etc/apt /etc/yum.repos.d /etc/rpm-ostreed.conf", "Proa has no package manager"),
-    ("/etc/modules-load.d /etc/modprobe.d", "all drivers are built into Proa's kernel"),
     ("/etc/extensions /etc/flatcar/enabled-sysext.conf", "Proa has no system extensions"),
     ("/etc/selinux", "Proa has no SELinux"),
     ("/etc/chrony.conf /etc/chrony.d /etc/ntp.conf", "set proa.ntp instead"),

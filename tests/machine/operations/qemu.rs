@@ -1,16 +1,16 @@
 //! The operator's tasks on three virtual machines without a console login.
 
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use proa_qemu::machine::CONTAINERS_MEMORY_MIB;
 use proa_qemu::{Accel, Cluster, Image, Machine, Outside, registry};
-use proa_test_support::prerequisites::{has_image, image_dir, missing};
+use proa_test_support::prerequisites::{has_image, image_dir};
 use proa_test_support::publisher::{HOST, Publisher};
-use proa_test_support::{etcd::wait_for, operator::Operator};
+use proa_test_support::{etcd::wait_for, operator::Operator, released};
 
 use super::doctor::{self, Fault};
-use super::{DATA, READ_DATA, deploy, recovery, tasks, wait_until_healthy};
+use super::{DATA, READ_DATA, SECRET, deploy, recovery, tasks, wait_until_healthy};
 
 pub const FULL_DISK: Fault = (
     "proactl exec -m $M2 sh -c 'set -- $(df -k /var | tail -n 1); fallocate -l $((($4 - $2 / 12) * 1024)) /var/tmp/ballast'",
@@ -202,15 +202,14 @@ fn updates_from_the_cluster_itself() {
 #[test]
 #[ignore = "long: make prove"]
 fn an_updated_machine_shares_a_cluster_with_released_ones() {
-    let Some(released) = std::env::var_os("PROA_RELEASED").map(PathBuf::from).filter(|_| has_image()) else {
-        let _ = missing("PROA_RELEASED, the directory of a released image that supports cluster keys");
-        return;
-    };
+    // The first release with cluster keys, and the last one without proad.
+    let Some(unpacked) = released::unpack("74cbff3") else { return };
+    let released = unpacked.path();
     let directory = tempfile::tempdir().unwrap();
     let publisher = Publisher::start(directory.path()).sign_with(&released.join("keys"));
     publisher.publish(&image_dir(), "1000.0.1", None);
     let parameters = format!("update.server={} update.reboot-strategy=off", publisher.url());
-    let Site { operator, cluster, .. } = &mut Site::boot_image(&released, &parameters, Some("key.txt"));
+    let Site { operator, cluster, .. } = &mut Site::boot_image(released, &parameters, Some("key.txt"));
     operator.run("PROA_KEY_FILE=key.txt proa-key issue --name=ops --role=operator >ops.key");
     let endpoint = cluster.machines[1].fleet_endpoint().replace("http:", "https:");
     let old_fleetctl = format!("fleetctl --identity ops.key --endpoint {endpoint}");
@@ -239,4 +238,42 @@ fn an_updated_machine_shares_a_cluster_with_released_ones() {
     // The quorum now needs one member of each release.
     cluster.machines[2].power_off();
     operator.wait_for("etcdctl put after 2; etcdctl get before", &["OK\nbefore\n1"]);
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn a_released_cluster_keeps_its_secrets_volume_and_addresses_through_an_update() {
+    let Some(image) = released::unpack(released::LATEST) else { return };
+    let Site { operator, directory, cluster } = &Site::boot_image(image.path(), "", Some("key.txt"));
+    Publisher::start(directory.path()).sign_with(&image.path().join("keys")).make(
+        &image_dir(),
+        "1000.0.1",
+        None,
+    );
+    wait_until_healthy(operator, 3);
+    let demo = Path::new("buildroot/demo").canonicalize().unwrap();
+    operator.write(
+        "compose.override.yaml",
+        "services: {web: {secrets: [token]}}\nsecrets: {token: {external: true}}\n",
+    );
+    operator.run(&format!(
+        "cp -R '{}'/* .; echo {SECRET} | fleetctl secret set token; fleetctl up",
+        demo.display()
+    ));
+    operator.run("fleetctl exec demo-db valkey-cli set kept first-row");
+    let state = "fleetctl exec demo-web sh -c 'cat /run/secrets/token; for name in web db; do \
+                 nslookup -type=a $name | grep ^Address:.10; done'; fleetctl exec demo-db valkey-cli get kept";
+    let before = operator.wait_for(state, &[SECRET, "first-row", "Address: 10."]);
+    println!("{before}");
+
+    operator.expect("proactl update publish --yes ../1000.0.1", "[3/3]");
+    operator.expect("proactl update status", "3 of 3 machines run 1000.0.1");
+    assert!(cluster.machines.iter().all(|machine| machine.serial_text().contains("starting kernel")));
+    operator.wait_for(state, &[&before]);
+    for machine in &cluster.machines {
+        operator.wait_for(
+            &format!("curl -sm 20 127.0.0.1:{} | grep 'Visits: [0-9]'", machine.unit_port()),
+            &["Visits"],
+        );
+    }
 }

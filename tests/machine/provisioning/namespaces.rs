@@ -1,6 +1,7 @@
 //! The first boot of machines in namespaces.
 
 use proa_test_support::namespaces::{GATEWAY, run};
+use proa_test_support::page::script;
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image};
 use proa_test_support::{operator::Operator, place::Place, userland::Machine};
 
@@ -129,4 +130,7 @@ fn check_apply(place: &Place, machine: &Machine, file: &str) {
     operator.expect("proactl config apply -y -m 00000001 user", "+ /etc/passwd");
     assert_eq!(machine.ask("stat -c '%U %a' /home/anna/.ssh/authorized_keys"), "anna 600\n");
     operator.expect("proactl config apply -y -m 00000001 user", "Nothing to change");
+    operator.write("user-data", &format!("{file}users: [{{name: deploy}}]"));
+    operator.run(&script("docs/provisioning.md", "config apply --all", &[("--all", "--all --yes")]));
+    assert_eq!(operator.run("proactl exec --all id deploy").matches("uid=").count(), 3);
 }

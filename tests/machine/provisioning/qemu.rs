@@ -56,8 +56,10 @@ impl Host {
     fn power_on(&self, parameters: &str, arguments: &str) -> Machine {
         let [kernel, initrd, directory] =
             [self.image.kernel(), self.image.initrd(), self.path("")].map(|it| it.display().to_string());
-        let parameters =
-            format!("console=ttyS0 quiet no_timer_check proa.autologin=ttyS0 proa.ntp=false {parameters}");
+        let parameters = format!(
+            "console=ttyS0 quiet {} proa.autologin=ttyS0 proa.ntp=false {parameters}",
+            self.accel.kernel_parameters()
+        );
         let arguments: Vec<String> =
             arguments.split_whitespace().map(|it| it.replace('@', &directory)).collect();
         let mut words = vec!["-kernel", &kernel, "-initrd", &initrd, "-append", &parameters];

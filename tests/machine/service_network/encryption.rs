@@ -1,28 +1,11 @@
-//! WireGuard and the cluster key. The expected results depend on whether the host's kernel has WireGuard.
+//! WireGuard and the cluster key. The host's kernel may lack WireGuard, so virtual machines check that no
+//! payload is visible (`unattended::journey`, `ingress::qemu`).
 
-use std::{io::Read, net::UdpSocket, thread, time::Duration};
+use std::{thread, time::Duration};
 
 use proa_test_support::{traffic::without_failures, userland::has_wireguard};
-use socket2::{Domain, Socket, Type};
 
-use super::{PUBLISHED, Stacks, replica::get, responses, start, udp};
-
-pub fn payload_is_visible_only_without_encryption(Stacks { web, .. }: &Stacks) {
-    const PAYLOAD: &[u8] = b"a payload between machines";
-    let (server, client) =
-        (web[1].inside(|| udp("0.0.0.0:9")), web[0].inside(|| UdpSocket::bind("0.0.0.0:0")));
-    // The test's namespace contains the switch between the machines.
-    let all = i32::from((libc::ETH_P_ALL as u16).to_be());
-    let mut capture = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(all.into())).unwrap();
-    client.unwrap().send_to(PAYLOAD, (web[1].address.as_str(), 9)).unwrap();
-    let (mut frame, mut frames) = ([0; 2048], Vec::new());
-    assert_eq!(server.recv(&mut frame).unwrap(), PAYLOAD.len());
-    while let Ok(length) = capture.read(&mut frame) {
-        frames.extend_from_slice(&frame[..length]);
-    }
-    assert!(!frames.is_empty());
-    assert_eq!(frames.windows(PAYLOAD.len()).any(|bytes| bytes == PAYLOAD), !has_wireguard());
-}
+use super::{PUBLISHED, Stacks, replica::get, responses, start};
 
 #[test]
 #[ignore = "takes a minute"]

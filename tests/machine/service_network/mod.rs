@@ -84,7 +84,6 @@ fn services_are_reachable_and_isolated_through_deploys_and_failures() {
     other_names_are_forwarded(&stacks);
     published_ports_keep_the_clients_address(&stacks);
     networks_are_isolated(&stacks);
-    encryption::payload_is_visible_only_without_encryption(&stacks);
     flannel_connects_plain_containers(&stacks);
     a_stop_loses_no_request(&mut stacks);
     traffic_outlives_the_daemons(&stacks);

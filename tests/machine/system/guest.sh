@@ -9,6 +9,7 @@ defaults() {
     [ "$(sysctl -n kernel.pid_max)" = 4194304 ]
     modprobe -a overlay br_netfilter fs-xfs
     if modprobe no-such-driver; then false; fi
+    ls /dev/net/tun /dev/loop-control /dev/btrfs-control /proc/sys/net/{bridge,netfilter/nf_conntrack_max}
     udevadm settle
     [ /dev/disk/by-label/STATE -ef /dev/vda9 ]
     ip -o link show enp0s3 | grep ' eth0:'

@@ -1,4 +1,4 @@
-//! Disks, NFS, the guest agent and the power button, with Proa's kernel in QEMU.
+//! Disks, NFS, the guest agent and the power button, in QEMU.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -73,7 +73,7 @@ fn boot(place: &Place, image: &Image, accel: Accel) -> Machine {
     #[rustfmt::skip]
     let arguments = [
         "-kernel", &image.kernel().display().to_string(), "-initrd", &image.initrd().display().to_string(),
-        "-append", "console=ttyS0 net.ifnames=0 quiet proa.autologin proa.ntp=false",
+        "-append", &format!("console=ttyS0 net.ifnames=0 quiet proa.autologin proa.ntp=false {}", accel.kernel_parameters()),
         "-netdev", "user,id=a", "-device", "virtio-net-pci,netdev=a,addr=3,romfile=",
         "-netdev", "user,id=b,net=10.0.3.0/24", "-device", "virtio-net-pci,netdev=b,addr=4,romfile=,mac=52:54:00:00:00:02",
         "-fw_cfg", &format!("name=opt/test,file={}", path("guest.sh")),

@@ -1,5 +1,6 @@
 //! Installation without a console: from the network, the ISO and the qcow2 image (`make media`).
 
+mod journey;
 mod site;
 
 use proa_test_support::console::{Machine, UEFI};

@@ -9,10 +9,13 @@ use proa_qemu::{Accel, Image, registry, spawn::spawn};
 use proa_test_support::console::Machine;
 use proa_test_support::namespaces::{GATEWAY, Network, run};
 use proa_test_support::operator::Operator;
-use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir, missing};
+use proa_test_support::prerequisites::{as_root_in_namespaces, has_media, image_dir};
 
 /// QEMU's arguments for a CD drive with `FILE` in it.
 pub const CDROM: &str = "-drive file=FILE,format=raw,if=none,id=cd,media=cdrom -device ide-cd,drive=cd";
+
+/// The start of the machines' MAC addresses.
+pub const MAC_PREFIX: [u8; 3] = [0xbc, 0x24, 0x11];
 
 /// Emulated members would spend most of their CPU time on the default heartbeats.
 const SLOW_TIMERS: &str = "--set etcd.heartbeat-interval=300 --set etcd.election-timeout=3000";
@@ -27,8 +30,7 @@ pub struct Site {
 impl Site {
     /// Runs `proactl init prod` with these flags. With `--image`, there is also a DHCP server.
     pub fn start(flags: &str) -> Option<Self> {
-        let has_media = || image_dir().join("media/proa.iso").exists() || missing("`make media`");
-        if !has_image() || !has_media() || !as_root_in_namespaces() {
+        if !has_media() || !as_root_in_namespaces() {
             return None;
         }
         let (home, image) = (tempfile::tempdir().unwrap(), image_dir().canonicalize().unwrap());

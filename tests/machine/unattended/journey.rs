@@ -1,0 +1,78 @@
+//! The life of a cluster as users have it: from the installation media to an OS update under load.
+
+use std::io::Read;
+use std::time::Duration;
+
+use proa_test_support::console::UEFI;
+use proa_test_support::page::script;
+use proa_test_support::prerequisites::image_dir;
+use proa_test_support::publisher::Publisher;
+use proa_test_support::traffic;
+use socket2::{Domain, Socket, Type};
+
+use super::INSTALLED;
+use super::site::{CDROM, MAC_PREFIX, Site};
+
+const PAGE: &str = "10.99.0.100:8080";
+/// Each page starts five processes on an emulated machine. `ingress::qemu` has a cheaper page and a higher rate.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+
+#[test]
+fn machines_install_themselves_serve_the_demo_encrypted_and_update_without_a_failed_request() {
+    let settings = "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=2s \
+                    --set update.server=http://127.0.0.1:2388/v1/update/";
+    let Some(site) = Site::start(&format!("{settings} --image media/proa.iso")) else { return };
+    let operator = &site.operator;
+    site.set_boot_parameters("quiet cloud-config-url=http://10.99.0.254/user-data");
+    operator.run("cp prod/user-data www; truncate -s 4G 1.disk 2.disk 3.disk");
+    let cd = CDROM.replace("FILE", "HOME/prod/proa.iso");
+    let media = [format!("{cd} -boot order=cd"), format!("{cd} -bios {UEFI}"), "-boot order=cn".to_owned()];
+    let machines = [1, 2, 3].map(|number| site.power_on(number, "raw", &media[number - 1]));
+    Publisher::start(&operator.home).make(&image_dir(), "1000.0.1", None);
+    machines.iter().for_each(|machine| drop(machine.hear(INSTALLED)));
+    site.run_application();
+    let addresses = [("10.0.0.11,10.0.0.12", "10.99.0.1,10.99.0.2")];
+    operator.expect(&script("docs/install.md", "proactl discover", &addresses), "10.99.0.3");
+    operator.expect("proactl exec -m 10.99.0.1 dmesg", "heap alloc:on");
+    assert_encrypted();
+
+    let before = visits(&operator.wait_for(&format!("curl -sm 20 {PAGE}"), &["Visits: "])).unwrap();
+    let ((), samples) = traffic::record_every(REQUEST_INTERVAL, &[PAGE], || {
+        operator.expect("proactl update publish --yes 1000.0.1", "[3/3]");
+    });
+    traffic::assert_no_failures("OS update of all machines", &samples);
+    operator.expect("proactl update status", "3 of 3 machines run 1000.0.1");
+    // While the database's machine reboots, the page has no counter.
+    let counted = samples.iter().filter_map(|sample| visits(sample.result.as_ref().unwrap())).count();
+    let after = operator.wait_for(&format!("curl -sm 20 {PAGE} | grep 'Visits: [0-9]'"), &["Visits: "]);
+    assert!(counted > 0 && visits(&after).unwrap() > before + counted, "{before} + {counted}: {after}");
+}
+
+fn visits(page: &str) -> Option<usize> {
+    page.split_once("Visits: ")?.1.split_once('<')?.0.parse().ok()
+}
+
+/// Two replicas cannot serve three machines' ports without sending pages between machines.
+fn assert_encrypted() {
+    const PAYLOADS: [&str; 3] = ["Hello from", "INCR visits", "Host: shop.test"];
+    // The test's namespace contains the switch between the machines.
+    let all = i32::from((libc::ETH_P_ALL as u16).to_be());
+    let mut capture = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(all.into())).unwrap();
+    capture.set_recv_buffer_size(8 << 20).unwrap();
+    let (mut buffer, mut visible_to_client, mut encrypted) = (vec![0; 70_000], 0, 0);
+    for number in [1, 2, 3].repeat(4) {
+        assert!(visits(&traffic::get(&format!("10.99.0.{number}:8080")).unwrap()).is_some());
+        while let Ok(length) = capture.read(&mut buffer) {
+            let frame = &buffer[..length];
+            let has_payload = PAYLOADS.iter().any(|it| String::from_utf8_lossy(frame).contains(it));
+            let is_internal = frame.starts_with(&MAC_PREFIX) && frame[6..].starts_with(&MAC_PREFIX);
+            assert!(!(is_internal && has_payload), "cleartext between machines: {}", frame.escape_ascii());
+            visible_to_client += usize::from(has_payload);
+            // UDP over IPv4, and WireGuard's message type for transport data.
+            encrypted +=
+                usize::from(is_internal && frame[23] == 17 && frame[42..].starts_with(&[4, 0, 0, 0]));
+        }
+    }
+    println!("{encrypted} WireGuard frames; payload only in {visible_to_client} frames of the client");
+    assert!(visible_to_client >= 24 && encrypted >= 24);
+}
