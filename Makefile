@@ -32,19 +32,23 @@ SHELL := /bin/bash
 export PATH := $(PATH):/usr/sbin:/sbin
 
 release := target/x86_64-unknown-linux-gnu/release
-# RocksDB is compiled once and found by every profile.
-with_rocksdb = ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$$(buildroot/rocksdb.sh)"
-cargo = $(with_rocksdb) cargo
+# RocksDB and jemalloc are compiled once and found by every profile.
+with_libraries = ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$$(buildroot/rocksdb.sh)" JEMALLOC_OVERRIDE="$$(buildroot/jemalloc.sh)"
+cargo = $(with_libraries) cargo
 # Tests always name the whole workspace: a part of it enables other features of its dependencies,
 # which are then built again.
 cargo_test = $(cargo) test --workspace --locked --no-fail-fast
 release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
+# buildroot/commit.rs would find the same value, but cause a link of several minutes in every new clone.
+commit := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
+changes := $(shell git status --porcelain -- applets qemu release src Cargo.lock Cargo.toml 2>/dev/null)
+export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-.PHONY: help tools setup rocksdb debian demo-images slow build test-programs image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-network load profile clean
+.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build test-programs image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -61,6 +65,9 @@ setup: tools
 rocksdb: tools
 	@buildroot/progress.sh RocksDB buildroot/rocksdb.sh
 
+jemalloc: tools
+	@buildroot/jemalloc.sh >/dev/null
+
 # At a low priority, this uses the core that the final link leaves idle.
 debian: tools
 	@debian=$$(nice -n 19 buildroot/debian.sh); nice -n 19 buildroot/kernel.sh "$$debian" >/dev/null
@@ -68,12 +75,12 @@ debian: tools
 demo-images: tools
 	@mkdir -p build; images=$$(nice -n 19 buildroot/demo-images.sh); ln -sfn "$$images" build/demo-images
 
-slow: setup rocksdb
+slow: setup rocksdb jemalloc
 
 differential clients units stacks updates operations provisioning screenshots bench bench-store bench-services bench-network profile: setup
 
-build: rocksdb
-	@$(with_rocksdb) buildroot/progress.sh programs \
+build: rocksdb jemalloc
+	@$(with_libraries) buildroot/progress.sh programs \
 		cargo build --release --locked -p proa -p proa-qemu -p proa-release
 
 image: build debian demo-images
@@ -118,8 +125,8 @@ crates: slow
 area-%: slow
 	$(cargo_test) --test $* -- --test-threads=3
 
-quick: setup rocksdb
-	@$(with_rocksdb) tests/suite.sh tests/quick.sh $(AREAS)
+quick: slow
+	@$(with_libraries) tests/suite.sh tests/quick.sh $(AREAS)
 
 # The same random stream for Debian's etcd and for ours.
 differential: build
@@ -160,15 +167,16 @@ provisioning: media
 screenshots: image
 	PROA_SCREENSHOTS=$(abspath docs/images) $(machine_test) operations::dashboard::
 
+# The release build has priority, so that its final link runs while this still has work for the other cores.
 test-programs: slow
 	@mkdir -p target
-	$(cargo) build --workspace --locked --tests --bin test-runner --message-format=json-render-diagnostics >target/tests.json
+	$(with_libraries) nice -n 19 cargo build --workspace --locked --tests --bin test-runner \
+		--message-format=json-render-diagnostics >target/tests.json
 
-# Builds everything once, then runs the queue of tests/plan.txt. The release's link leaves a core to the lints.
+# Builds everything once, then runs the queue of tests/plan.txt.
 test prove: setup
-	@$(MAKE) --no-print-directory -j2 media test-programs $(if $(ONLY)$(STAGES),,check)
-	@buildroot/cargo-cache.sh save
-	@$(with_rocksdb) tests/suite.sh tests/run.sh $@
+	@$(MAKE) --no-print-directory -j4 media test-programs
+	@trap 'buildroot/cargo-cache.sh save' EXIT; $(with_libraries) tests/suite.sh tests/run.sh $@
 
 # The programs that put a load on the store, and the real etcd as they are told of it. They
 # unwind, so that a failure ends their servers and removes the data.
@@ -204,7 +212,8 @@ profile: load
 	@buildroot/profile.sh
 
 # Not the keys, without which no machine would take another release, and not the
-# releases, which the next ones are differences to.
+# releases, which the next ones are differences to. An empty target is not restored from the cache.
 clean:
 	rm -rf target
+	mkdir target
 	[ ! -d build ] || find build -mindepth 1 -maxdepth 1 ! -name keys ! -name releases -exec rm -rf {} +

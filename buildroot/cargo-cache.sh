@@ -32,9 +32,9 @@ restore)
     git ls-files -z | xargs -0 touch --no-create --no-dereference
     awk -F '\t' 'NR == FNR { same[$0]; next } $2 in same' <(checksums) "$saved/times" |
         while read -r time _ path; do touch -d "@$time" "$path"; done
-    # These compile the clone's path or commit into a program.
+    # These compile the clone's path into a program.
     { git grep -lE 'env!\("CARGO_(BIN_EXE|MANIFEST_DIR|TARGET_TMPDIR)' -- '*.rs' || [ $? = 1 ]; } |
-        xargs touch --no-create buildroot/commit.rs
+        xargs --no-run-if-empty touch --no-create
     mkdir -p build
     copy "$saved/target" build/target.part
     mv build/target.part target

@@ -23,7 +23,7 @@ pub struct Test {
 #[derive(Clone, Debug, Default)]
 pub struct Job {
     pub name: String,
-    /// Its weight; 100 is one CPU.
+    /// Its weight; 100 is one CPU. With 0, it runs at the lowest priority.
     pub cpu_percent: u64,
     pub expected_s: u64,
     /// Arguments for env(1): variables, then a program with its arguments.
@@ -55,7 +55,7 @@ impl Stage {
         const EXPECTED: &str = "expected CPU_PERCENT SECONDS, then PATTERN [VARIABLE=VALUE...] or $ COMMAND";
         let words: Vec<&str> = line.split_whitespace().collect();
         let [cpu_percent, seconds, pattern, rest @ ..] = &words[..] else { return Err(EXPECTED) };
-        let (Ok(cpu_percent @ 1..), Ok(expected_s)) = (cpu_percent.parse(), seconds.parse()) else {
+        let (Ok(cpu_percent), Ok(expected_s)) = (cpu_percent.parse(), seconds.parse()) else {
             return Err(EXPECTED);
         };
         let job = |name: &str, command: &[&str], directory: PathBuf| {

@@ -64,7 +64,8 @@ pub struct Outcome {
 pub fn run(job: &Job, variables: &[String], timeout_s: u64, log: &Path) -> io::Result<Outcome> {
     let (start, file) = (Instant::now(), File::create(log)?);
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig=TERM", "timeout", "--kill-after=10", &timeout_s.to_string(), "env"]);
+    command.args(["--pdeathsig=TERM", "timeout", "--kill-after=10", &timeout_s.to_string()]);
+    command.args(["nice", "-n", if job.cpu_percent == 0 { "19" } else { "0" }, "env"]);
     command.args(variables).args(&job.command).current_dir(&job.directory);
     let pid = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?.id();
     // SAFETY: all zero is a valid value of this plain structure.
