@@ -303,6 +303,11 @@ impl Daemon {
     }
 
     fn configure_floating(&self) -> Result<(), Error> {
+        match self.state.floating.previous {
+            Some(_) => floating::suspend_loose_tracking(),
+            None => floating::resume_loose_tracking(),
+        }
+        .context("configure connection tracking")?;
         let configure = |address| floating::configure(address, self.state.floating.role);
         self.state.machine.floating_ip.map_or(Ok(()), configure).context("configure the floating IP")
     }

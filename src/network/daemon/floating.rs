@@ -105,3 +105,26 @@ pub fn configure(address: Ipv4Addr, role: Role) -> io::Result<()> {
     entries().filter(|(it, _)| *it == role).try_for_each(|(_, entry)| routing.add(entry))?;
     entries().filter(|(it, _)| *it != role).try_for_each(|(_, entry)| routing.remove(entry))
 }
+
+const LOOSE_TRACKING: &str = "netfilter/nf_conntrack_tcp_loose";
+/// Exists while netd has turned [`LOOSE_TRACKING`] off.
+const LOOSE_TRACKING_MARKER: &str = "/run/netd/loose-tracking-suspended";
+
+/// Keeps conntrack from adopting the connections that are relayed to the previous holder. Their entries would have
+/// no DNAT, so for minutes a new connection from the same client port would be refused.
+pub fn suspend_loose_tracking() -> io::Result<()> {
+    if fs::read_to_string(format!("/proc/sys/net/{LOOSE_TRACKING}"))?.trim() == "0" {
+        return Ok(());
+    }
+    fs::write(LOOSE_TRACKING_MARKER, "")?;
+    sysctl(LOOSE_TRACKING, "0")
+}
+
+/// Undoes [`suspend_loose_tracking`], also after a restart of netd.
+pub fn resume_loose_tracking() -> io::Result<()> {
+    if !fs::exists(LOOSE_TRACKING_MARKER)? {
+        return Ok(());
+    }
+    sysctl(LOOSE_TRACKING, "1")?;
+    fs::remove_file(LOOSE_TRACKING_MARKER)
+}

@@ -12,6 +12,7 @@ use proa_test_support::{
     traffic::{self, without_failures},
     userland::Cluster,
 };
+use socket2::{Domain, Socket, Type};
 
 use super::{DAEMONS, deploy, survive_power_cut, wait_for_pages};
 
@@ -92,11 +93,19 @@ fn lose_quorum(cluster: &Cluster) {
     wait_for("the next holder", || (holder(cluster) != old).then_some(()));
     sleep(Duration::from_secs(1));
     assert!(handover.try_wait().unwrap().is_none(), "the handover waits for open connections");
+    let ends: Vec<_> = open.iter().map(|it| (it.local_addr().unwrap(), it.peer_addr().unwrap())).collect();
     open.into_iter().for_each(|stream| drop(traffic::get_on(stream).unwrap()));
     assert!(handover.wait().unwrap().success());
+    for (client, server) in ends {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        wait_for("the client's port to be free", || socket.bind(&client.into()).ok());
+        socket.connect(&server.into()).expect("a new connection from the port of a relayed one");
+        traffic::get_on(socket.into()).unwrap();
+    }
 
     sleep(Duration::from_secs(120).saturating_sub(start.elapsed()));
     on_two("systemctl start --no-block etcd");
     cluster.wait_until_ready();
     cluster.machines[0].wait_for("fleetctl list-services | grep '2/2.*running'");
+    cluster.machines[holder(cluster)].wait_for("grep -x 1 /proc/sys/net/netfilter/nf_conntrack_tcp_loose");
 }
