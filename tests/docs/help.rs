@@ -13,11 +13,11 @@ use std::{
 
 use proa_base::usage::Usage;
 
-const PROA: &str = env!("CARGO_BIN_EXE_proa");
+use proa_test_support::etcd::proa;
 
 /// Runs `program` by its name, in an environment of its own.
 fn run(words: &[&str], variables: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(PROA);
+    let mut command = Command::new(proa());
     command.arg0(words[0]).args(&words[1..]).env_clear().envs(variables.iter().copied());
     command.output().unwrap()
 }
@@ -278,7 +278,7 @@ fn in_bash(script: &str, folder: &Path, line: &str) -> String {
 fn bash_completes_by_the_script() {
     let folder = tempfile::tempdir().unwrap();
     let names = ["proa", "etcdctl", "fleetctl", "proa-key", "slotctl"];
-    names.iter().for_each(|name| symlink(PROA, folder.path().join(name)).unwrap());
+    names.iter().for_each(|name| symlink(proa(), folder.path().join(name)).unwrap());
     fs::write(folder.path().join("web.service"), "").unwrap();
     let all = text(&run(&["proa", "completion", "bash"], &[]).stdout);
     #[rustfmt::skip]

@@ -70,9 +70,9 @@ fn a_cluster_on_a_vlan_finds_itself() {
 
     let second = stick(&image, &folder("second"), &format!("{} proa.key={key}", words(2)));
     let mut first = with(accel, &[&disk], &cards(1));
-    assert_eq!(first.run("ls -d /sys/firmware/efi").1, 1, "a BIOS has started it");
+    assert_eq!(first.run("test -d /sys/firmware/efi").1, 1, "a BIOS has started it");
     let mut second = with(accel, &[&second], &[cards(2), vec!["-bios".into(), UEFI.into()]].concat());
-    assert_eq!(second.run("ls -d /sys/firmware/efi").1, 0, "UEFI has started it");
+    assert_eq!(second.run("test -d /sys/firmware/efi").1, 0, "UEFI has started it");
 
     let has_both =
         "until etcdctl member list | grep -c 'https://10.1.0.[12]:2379' | grep 2; do sleep 1; done";

@@ -31,7 +31,8 @@ fn a_machine_of_the_last_release_updates_and_rolls_back() {
 #[test]
 #[ignore = "long: make prove"]
 fn a_machine_of_74cbff3_updates_and_rolls_back() {
-    update_and_roll_back("74cbff3", &format!("-bios {UEFI}"));
+    // On what seems to be a physical machine, the new initramfs starts with microcode.
+    update_and_roll_back("74cbff3", &format!("-bios {UEFI} -cpu {},hypervisor=off", Accel::Tcg.cpu()));
 }
 
 #[test]

@@ -6,7 +6,6 @@ use std::{
 };
 
 /// The binary under test.
-const PROA: &str = env!("CARGO_BIN_EXE_proa");
 
 /// Programs of others that the manual calls, on a machine or on the computer that builds.
 const OTHERS: &[&str] = &[
@@ -71,7 +70,7 @@ impl Help {
         question.extend_from_slice(words);
         question.extend(variables.iter().map(|(name, value)| format!("{name}={value}")));
         self.0.entry(question).or_insert_with(|| {
-            let mut process = Process::new(PROA);
+            let mut process = Process::new(proa_test_support::etcd::proa());
             process.arg(program).args(words).arg("--help").env_clear().envs(variables.iter().cloned());
             let output = process.stdin(Stdio::null()).output().expect("the binary starts");
             String::from_utf8_lossy(&output.stdout).into_owned()

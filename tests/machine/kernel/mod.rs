@@ -100,10 +100,12 @@ fn interfaces_are_selected_by_mac_address_and_messages_reach_the_screen() {
         nic(2)
     );
     let mut machine = boot(directory.path(), parameters, &arguments);
+    // journalctl skips a file that journald enlarges at that moment.
     machine.run_all(
         "until etcdctl member list | grep 10.2.0.5:2379; do sleep 1; done
          ip addr show lan0 | grep 10.2.0.5; grep 02:00:00:00:00:01 /sys/class/net/bond0/address
-         hostname | grep -x node1; journalctl -b | grep 'init: vlan=wrong'; grep -ao 'init: ready' /dev/vcs1
+         hostname | grep -x node1; until journalctl -b | grep 'init: vlan=wrong'; do sleep 1; done
+         grep -ao 'init: ready' /dev/vcs1
          ls -d /sys/devices/system/node/node1 /sys/kernel/iommu_groups/0",
     );
 }
