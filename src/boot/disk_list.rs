@@ -85,7 +85,7 @@ fn model(sys_disk: &Path) -> String {
     first_of(sys_disk, &["device/model", "device/name"])
 }
 
-fn serial(sys_disk: &Path) -> String {
+pub(crate) fn serial(sys_disk: &Path) -> String {
     match first_of(sys_disk, &["device/serial", "serial"]) {
         // A page of the disk's own: four bytes, then the number.
         none if none.is_empty() => {

@@ -19,6 +19,7 @@ enum Content {
 #[derive(Clone, Debug)]
 struct Candidate {
     path: String,
+    serial: String,
     content: Content,
     bytes: u64,
     sector_bytes: u32,
@@ -37,6 +38,7 @@ impl Candidate {
         let sysfs = Path::new(SYS_BLOCK).join(disk.path().file_name().unwrap_or_default());
         Self {
             path: disk.path().display().to_string(),
+            serial: disk_list::serial(&sysfs),
             content,
             bytes: disk.bytes(),
             sector_bytes: disk.sector_bytes(),
@@ -47,7 +49,7 @@ impl Candidate {
     fn objection(&self, overwrite: bool, image_bytes: u64) -> Option<&'static str> {
         match self.content {
             Content::Proa => Some("holds Proa, which is never overwritten"),
-            _ if self.bytes < image_bytes => Some("is smaller than 1 GiB"),
+            _ if self.bytes < image_bytes => Some("is smaller than 2 GiB"),
             _ if self.sector_bytes != 512 => Some("does not have 512-byte sectors (use proa-install)"),
             Content::Data if !overwrite => Some("is not empty"),
             Content::Data | Content::Empty => None,
@@ -55,7 +57,7 @@ impl Candidate {
     }
 }
 
-/// The disk `named`, or the first empty one if that is empty text.
+/// The disk whose path or serial number is `named`, or the first empty one if that is empty text.
 pub fn select(named: &str, overwrite: bool, image_bytes: u64) -> Result<Disk, String> {
     let mut disks = disk_list::disks();
     disk_list::table(&disks, None).lines().for_each(crate::console::say);
@@ -67,8 +69,14 @@ fn choose(disks: &[Candidate], named: &str, overwrite: bool, image_bytes: u64) -
     if overwrite && named.is_empty() {
         return Err("proa.install-overwrite requires proa.install-disk".to_owned());
     }
-    let mut indexes: Vec<_> =
-        (0..disks.len()).filter(|it| named.is_empty() || disks[*it].path == named).collect();
+    let mut indexes: Vec<_> = (0..disks.len())
+        .filter(|it| named.is_empty() || disks[*it].path == named || disks[*it].serial == named)
+        .collect();
+    if !named.is_empty() && indexes.len() > 1 {
+        return Err(format!(
+            "proa.install-disk={named}: several disks have this serial number; specify a path"
+        ));
+    }
     indexes.sort_by_key(|index| disks[*index].is_removable);
     let mut objections = Vec::new();
     for index in indexes {
@@ -104,6 +112,7 @@ mod tests {
         ]
         .map(|(path, content, bytes, sector_bytes)| Candidate {
             path: path.into(),
+            serial: format!("S-{content:?}"),
             content,
             bytes,
             sector_bytes,
@@ -115,11 +124,13 @@ mod tests {
             (5, "",       false, Ok("usb")),
             (7, "second", false, Ok("second")),
             (7, "data",   true,  Ok("data")),
+            (7, "S-Data", true,  Ok("data")),
+            (7, "S-Empty", true, Err("several disks")),
             (7, "data",   false, Err("data is not empty")),
             (7, "proa",   true,  Err("never overwritten")),
             (7, "",       true,  Err("requires proa.install-disk")),
             (7, "other",  true,  Err("no such disk")),
-            (4, "",       false, Err("small is smaller than 1 GiB, 4kn does not")),
+            (4, "",       false, Err("small is smaller than 2 GiB, 4kn does not")),
             (0, "",       false, Err("no disks")),
         ];
         for (count, named, overwrite, want) in rows {
