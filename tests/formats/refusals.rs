@@ -22,6 +22,7 @@ fn invalid_cloud_config_is_refused_with_its_position() {
         ("write_files: [{path: /a/b}, {path: /a}]",            "both a file and a directory"),
         ("write_files: [{path: /a, permissions: 0999}]",       "octal mode"),
         ("runcmd:\n  - echo a: b",                             "f:3:5: runcmd[0]: expected a string; quote"),
+        ("bootcmd: [file -s /dev/a | grep xfs || mkfs.xfs /dev/a]", "could format a disk that holds data"),
         ("disk_setup: {/dev/sdb: {layout: [60, 60]}}",         "at most 100"),
         ("mounts: [[//nas/a, /mnt, cifs]]",                    "no CIFS"),
         ("proa: {parameters: [etcd.discovry=x]}",              "did you mean etcd.discovery"),

@@ -237,7 +237,7 @@ fn the_cluster_key_never_becomes_a_parameter_or_a_message() {
 #[test]
 fn unknown_and_repeated_keys_are_reported_at_any_depth() {
     let loaded = load(cloud_config(
-        "hostname: a\nhostname: b\nusers:\n  - name: x\n    shel: /bin/sh\nrole:\nrun_cmd: a\nruncmd: b",
+        "hostname: a\nhostname: b\nusers:\n  - name: x\n    shel: /bin/sh\nrole:\nrun_cmd: ls\nruncmd: b",
     ))
     .unwrap();
     let want = [
@@ -270,5 +270,19 @@ fn obsolete_fleet_settings_are_reported_and_not_set() {
         let loaded = load(cloud_config(&format!("coreos: {{fleet: {{{name}: true}}}}"))).unwrap();
         assert_warnings(&loaded, &["it is obsolete"]);
         assert!(loaded.config.parameters.is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn only_an_explicit_partition_lets_overwrite_replace_a_file_system() {
+    for (partition, want) in [("", false), (", partition: auto", false), (", partition: 1", true)] {
+        let loaded = load(cloud_config(&format!(
+            "disk_setup: {{/dev/sdb: {{layout: true}}}}\nmounts: [[sdb, /var/lib/docker]]\n\
+             fs_setup: [{{device: sdb, filesystem: xfs, overwrite: true{partition}}}]"
+        )))
+        .unwrap();
+        assert_warnings(&loaded, &["nothing is stored in /var/lib/docker"]);
+        assert_eq!(loaded.config.storage.filesystems[0].wipe, want);
+        assert!(text(&loaded.config, "/etc/fstab").contains("/dev/sdb1 "));
     }
 }

@@ -29,6 +29,14 @@ fn owners_and_modes_do_not_depend_on_the_builder() {
 }
 
 #[test]
+fn validation_of_user_data_knows_the_programs() {
+    if has_image() {
+        let script = r#"diff <(LC_ALL=C ls "$0"/root/usr/bin) <(tr -s ' ' '\n' <src/provision/model/programs.txt) >&2"#;
+        assert_eq!(output(script, &image_dir()), "");
+    }
+}
+
+#[test]
 fn the_kernel_is_hardened() {
     const OPTIONS: &str = "INIT_ON_ALLOC_DEFAULT_ON HARDENED_USERCOPY FORTIFY_SOURCE SLAB_FREELIST_RANDOM
         SLAB_FREELIST_HARDENED SHUFFLE_PAGE_ALLOCATOR RANDOMIZE_BASE RANDOMIZE_MEMORY RANDOMIZE_KSTACK_OFFSET_DEFAULT

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use proa_admin_model::config::{Change, MAX_FILES_BYTES, UserData};
 use proa_base::settings::Program;
-use proa_provision_model::{Config, Content, Loaded, Storage};
+use proa_provision_model::{Config, Content, Disk, Filesystem, Loaded, Storage};
 
 use crate::record::{Record, is_pending};
 use crate::source::{self, Document, Includes, Role};
@@ -54,8 +54,19 @@ pub fn change(file: &UserData, programs: &[&Program]) -> Result<(Change, Vec<Str
 }
 
 fn check_storage(Config { storage, files, .. }: &Config, applied: &Storage) -> Result {
-    let disks = storage.disks.iter().filter(|it| !applied.disks.contains(it)).map(|it| &it.device);
-    let filesystems = storage.filesystems.iter().filter(|it| !applied.filesystems.contains(it));
+    // The rules for erasing mattered only at the first boot, and earlier releases recorded other ones.
+    let disk = |it: &Disk| Disk { keep: None, ..it.clone() };
+    let filesystem =
+        |it: &Filesystem| Filesystem { wipe: it.wipe || it.wipe_unknown, wipe_unknown: false, ..it.clone() };
+    let disks = storage
+        .disks
+        .iter()
+        .filter(|it| applied.disks.iter().all(|old| disk(old) != disk(it)))
+        .map(|it| &it.device);
+    let filesystems = storage
+        .filesystems
+        .iter()
+        .filter(|it| applied.filesystems.iter().all(|old| filesystem(old) != filesystem(it)));
     if let Some(device) = disks.chain(filesystems.map(|it| &it.device)).next() {
         return Err(format!(
             "{device}: disks are partitioned and formatted only on the first boot, because that cannot be \

@@ -18,6 +18,7 @@ mod parameters;
 mod reader;
 mod remote;
 mod scripts;
+mod shell;
 mod storage;
 mod syntax;
 mod units;

@@ -223,6 +223,9 @@ impl<'a> Loader<'a> {
         {
             return Err(start.diagnostic("expected a script for sh or bash; Proa has no other interpreter"));
         }
+        for review in self.builder.review_script(text, text) {
+            self.warnings.push(start.diagnostic(review.map_err(|message| start.diagnostic(message))?));
+        }
         self.builder.add_script(stage, text);
         Ok(())
     }

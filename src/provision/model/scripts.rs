@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::{Content, Entry, Unit, builder::Builder, encoding};
+use crate::{Content, Entry, Unit, builder::Builder, encoding, shell};
 
 const DIRECTORY: &str = "/var/lib/proa/scripts";
 
@@ -38,6 +38,13 @@ pub fn content(text: &str) -> Content {
 }
 
 impl Builder<'_> {
+    /// The warnings and errors about programs that `part` of a script needs, and that no file provides.
+    pub fn review_script(&self, part: &str, script: &str) -> Vec<Result<String, String>> {
+        let mut missing = shell::missing_programs(part, script);
+        missing.retain(|name| !self.config.files.keys().any(|path| path.ends_with(&format!("bin/{name}"))));
+        missing.iter().map(|name| shell::review(name, script)).collect()
+    }
+
     pub fn add_script(&mut self, stage: Stage, text: &str) {
         let interpreter = if text.starts_with("#!") { "" } else { "#!/bin/sh\n" };
         self.scripts.push(Script { stage, text: format!("{interpreter}{text}") });

@@ -1,5 +1,7 @@
 //! Partition tables and file systems in the machine configuration.
 
+use std::ops::{Not, RangeInclusive};
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Result, reader::Field};
@@ -23,6 +25,9 @@ pub struct Disk {
     pub device: String,
     /// Erase the partition table first.
     pub wipe: bool,
+    /// An existing GPT or MBR with this many partitions is kept as it is, even with `wipe`, as in cloud-init.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep: Option<RangeInclusive<usize>>,
     /// The partitions.
     pub partitions: Vec<Partition>,
 }
@@ -73,6 +78,9 @@ pub struct Filesystem {
     pub format: String,
     /// Format the device even if it holds data.
     pub wipe: bool,
+    /// Format the device if its data has no known signature.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub wipe_unknown: bool,
     /// The label.
     pub label: Option<String>,
     /// The UUID.
@@ -84,6 +92,9 @@ pub struct Filesystem {
     /// The options of that mount.
     pub mount_options: Vec<String>,
 }
+
+/// The warning about a disk at Docker's data directory.
+pub(crate) const DOCKER_DIRECTORY: &str = "nothing is stored in /var/lib/docker; to keep volumes on the disk, mount it at /var/lib/containers/storage/volumes";
 
 /// The formats, and the limits for their labels in bytes.
 const FORMATS: [(&str, usize); 6] =

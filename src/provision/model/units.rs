@@ -95,6 +95,9 @@ pub fn translate(builder: &mut Builder, units: &Field, render: Render) -> Result
         let name = if name.contains('.') { name.to_owned() } else { format!("{name}.service") };
         let kind = name.rsplit('.').next().unwrap_or_default();
         let text = contents(&unit).peek().unwrap_or_default();
+        if values(text, "Where").any(|it| std::path::Path::new(it).starts_with("/var/lib/docker")) {
+            unit.warn(crate::storage::DOCKER_DIRECTORY);
+        }
         unit.get("runtime").ignore_unless(false, "units are always stored in /etc");
         if NETWORK_TYPES.contains(&kind) {
             unit.ignore_keys("command enable enabled", "networkd files apply at boot");

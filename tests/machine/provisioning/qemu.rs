@@ -170,6 +170,42 @@ fn a_url_is_retried_and_never_wipes_the_system_disk() {
     );
 }
 
+#[test]
+#[ignore = "long: make prove"]
+fn reattached_disks_keep_their_files_as_with_cloud_init() {
+    let Some(host) = Host::new() else { return };
+    host.shell.write(
+        "disks",
+        "\
+disk_setup: {vdb: {layout: [50, 50], overwrite: true}, vdc: {layout: true}, vde: {layout: true}}
+fs_setup:
+  - {device: vdb, partition: 2, filesystem: ext4}
+  - {device: vdc, filesystem: ext4}
+  - {device: vdd, filesystem: ext4, overwrite: true}
+  - {device: vde, filesystem: ext4}
+mounts: [[vdb2, /mnt/gpt], [vdc, /mnt/mbr], [vdd, /mnt/whole], [vde, /mnt/blank]]
+",
+    );
+    host.shell.run(
+        r"cat disks >>user-data; mcopy -i system.img@@1M user-data ::; truncate -s 32M {gpt,mbr,whole,blank}.img
+          printf ',16M\n,\n' | sfdisk -q -X gpt gpt.img; echo , | sfdisk -q mbr.img
+          fill() { mkdir $1; printf $1. >$1/old; mkfs.ext4 -qF -E offset=$(($2 << 20)) -d $1 $1.img 8M; }
+          fill gpt 17; fill mbr 1; fill whole 0",
+    );
+    let drives = ["system", "gpt", "mbr", "whole", "blank"]
+        .map(|it| format!("-drive file=@{it}.img,format=raw,if=virtio"));
+    let mut machine = host.power_on("", &drives.join(" "));
+    wait_for_step(&machine, "applied");
+    machine.log_in();
+    expect(
+        &mut machine,
+        &[(
+            "systemctl start /mnt/*; cat /mnt/*/old; findmnt -no SOURCE /mnt/blank",
+            "gpt.mbr.whole./dev/vde1",
+        )],
+    );
+}
+
 /// Creates a disk with a file to keep, a blank one to partition and one to wipe, and their Ignition file.
 fn prepare_disks(host: &Host) {
     let mut file: serde_json::Value = serde_json::from_str(include_str!("files/server.ign")).unwrap();

@@ -74,7 +74,9 @@ impl<'a> Item<'a> {
             (Some(step), _) => Some(step.clone()).filter(|step| !step.is_done),
             (None, Self::Disk(disk)) => plan_table(disk, &device)?,
             (None, Self::Filesystem(filesystem)) => {
-                let is_wiped = storage.disks.iter().any(|disk| disk.wipe && device.is_part_of(&disk.device));
+                let was_erased = |disk| journal.get(&Item::Disk(disk).key()).is_some_and(|step| step.erase);
+                let is_wiped = filesystem.wipe_unknown
+                    || storage.disks.iter().any(|disk| was_erased(disk) && device.is_part_of(&disk.device));
                 let contents = Some(device.contents()?).filter(|it| !is_wiped || *it != Contents::Unknown);
                 plan_filesystem(filesystem, &contents.unwrap_or(Contents::Blank))?
             }
@@ -162,16 +164,25 @@ fn execute(step: &Step, device: &Device) -> Result {
     device.flush()
 }
 
+fn read_table(device: &Device) -> Result<Table> {
+    let output = run(&["sfdisk", "--json", &device.path])?;
+    let tables: BTreeMap<String, Table> = serde_json::from_str(&output).about("the output of sfdisk")?;
+    Ok(tables.into_values().next().ok_or("sfdisk found no partition table")?)
+}
+
 fn plan_table(disk: &Disk, device: &Device) -> Result<Option<Step>> {
-    let table = match device.contents()? {
+    let contents = device.contents()?;
+    if let (Some(counts), Some("gpt" | "dos")) = (&disk.keep, contents.tag("PTTYPE"))
+        && counts.contains(&read_table(device)?.partition_count())
+    {
+        return Ok(None);
+    }
+    let table = match contents {
         contents if disk.wipe || disk.partitions.is_empty() || contents == Contents::Blank => {
             Table::default()
         }
         contents if contents.tag("PTTYPE") == Some("gpt") && contents.tag("TYPE").is_none() => {
-            let output = run(&["sfdisk", "--json", &device.path])?;
-            let tables: BTreeMap<String, Table> =
-                serde_json::from_str(&output).about("the output of sfdisk")?;
-            tables.into_values().next().ok_or("sfdisk found no partition table")?
+            read_table(device)?
         }
         contents => {
             return Err(format!("it holds {}; to erase it, set wipeTable or overwrite", contents.describe()));
@@ -194,8 +205,9 @@ fn plan_filesystem(filesystem: &Filesystem, contents: &Contents) -> Result<Optio
             && label.as_deref().is_none_or(|label| contents.tag("LABEL").unwrap_or_default() == label)
             && uuid.as_deref().is_none_or(|uuid| contents.tag("UUID").map(digits) == Some(digits(uuid)));
         let found = contents.describe();
-        let error =
-            format!("it holds {found}, which does not match; to erase it, set wipeFilesystem or overwrite");
+        let error = format!(
+            "it holds {found}, which does not match; to erase it, set wipeFilesystem, or overwrite and partition"
+        );
         return if is_reusable { Ok(None) } else { Err(error) };
     }
     let (program, force, label_flag, uuid_flag) = match format.as_str() {

@@ -16,6 +16,12 @@ pub struct Table {
     partitions: Vec<Row>,
 }
 
+impl Table {
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+}
+
 /// A partition. sfdisk chooses the values that are absent.
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]

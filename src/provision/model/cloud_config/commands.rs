@@ -4,12 +4,16 @@ use crate::reader::{Field, boolean};
 use crate::scripts::{Stage, quote};
 use crate::{Result, builder::Builder};
 
-const MISSING_PROGRAMS: [&str; 10] =
-    ["apt", "apt-get", "dpkg", "dnf", "yum", "zypper", "apk", "snap", "ufw", "cloud-init-per"];
-
 pub fn translate(builder: &mut Builder, root: &Field) -> Result {
     for (key, stage) in [("bootcmd", Stage::EveryBoot), ("runcmd", Stage::Once)] {
-        let script = root.get(key).items().iter().map(command).collect::<Result<String>>()?;
+        let items = root.get(key).items();
+        let lines = items.iter().map(command).collect::<Result<Vec<_>>>()?;
+        let script = lines.concat();
+        for (field, line) in items.iter().zip(&lines) {
+            for review in builder.review_script(line, &script) {
+                field.warn(&review.map_err(|message| field.error(&message))?);
+            }
+        }
         if !script.is_empty() {
             builder.add_script(stage, &script);
         }
@@ -24,11 +28,6 @@ fn command(field: &Field) -> Result<String> {
         true => field.tuple()?.into_iter().map(quote).collect::<Vec<_>>().join(" "),
         false => field.text()?.unwrap_or_default().to_owned(),
     };
-    let program =
-        line.split_whitespace().map(|it| it.trim_matches('\'')).find(|it| *it != "sudo" && !it.contains('='));
-    if let Some(program) = program.filter(|it| MISSING_PROGRAMS.contains(it)) {
-        field.warn(&format!("the command will fail, because Proa has no {program}"));
-    }
     Ok(line + "\n")
 }
 

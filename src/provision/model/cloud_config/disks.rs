@@ -7,6 +7,7 @@ use crate::{Disk, Extent, Filesystem, Partition, Result, builder::Builder, files
 
 const SWAP_TYPE: &str = "0657FD6D-A4AB-43C4-84E5-0933C84B4F4F";
 const UNKNOWN_DEVICE: &str = "the platform's device names are not known; use a path in /dev";
+const MAX_PARTITIONS: usize = 128;
 const FSTAB_DEFAULTS: [&str; 6] = ["", "", "auto", "defaults,nofail", "0", "2"];
 
 type Aliases<'a> = BTreeMap<&'a str, &'a str>;
@@ -49,7 +50,7 @@ fn device(aliases: &Aliases, name: &str) -> Option<String> {
 
 fn disk(field: &Field, device: String) -> Result<Option<Disk>> {
     if field.get("table_type").line()?.is_some_and(|it| it != "gpt") {
-        field.get("table_type").ignore("partition tables are always GPT");
+        field.get("table_type").ignore("new partition tables are always GPT");
     }
     let (layout, mut partitions, mut total) = (field.get("layout"), Vec::new(), 0);
     if !layout.is_list() && !layout.is_on()? {
@@ -72,29 +73,32 @@ fn disk(field: &Field, device: String) -> Result<Option<Disk>> {
         let size = (total < 100).then_some(Extent::Percent(percent));
         partitions.push(Partition { number: Some(number), size, type_guid, ..Partition::default() });
     }
-    Ok(Some(Disk { device, wipe: field.get("overwrite").is_on()?, partitions }))
+    let keep = Some(if layout.is_list() { partitions.len()..=partitions.len() } else { 1..=MAX_PARTITIONS });
+    Ok(Some(Disk { device, wipe: field.get("overwrite").is_on()?, keep, partitions }))
 }
 
 fn filesystem(builder: &mut Builder, field: &Field, device: String) -> Result {
     field.get("cmd").refuse("custom commands are not supported; use extra_opts or runcmd")?;
     field.get("replace_fs").ignore("only overwrite replaces a file system");
     let is_partitioned = builder.config.storage.disks.iter().any(|it| it.device == device);
-    let wipe = field.get("overwrite").is_on()?;
-    let number = field.get("partition").convert(
-        "a number or none; or auto or any, but not to overwrite a disk that disk_setup omits",
-        |it| match it {
-            "none" | "None" => Some(0),
-            "auto" | "any" => (is_partitioned || !wipe).then_some(is_partitioned.into()),
-            _ => it.parse().ok(),
-        },
-    )?;
+    let overwrite = field.get("overwrite").is_on()?;
+    // cloud-init's default is `any`. Like `auto`, it never replaces a file system.
+    let number = field
+        .get("partition")
+        .convert("a number, none, auto or any", |it| match it {
+            "none" | "None" => Some(Some(0)),
+            "auto" | "any" => Some(None),
+            _ => it.parse().ok().map(Some),
+        })?
+        .flatten();
     let format = storage::format(&field.get("filesystem"))?;
     let filesystem = Filesystem {
-        device: storage::partition_path(&device, number.unwrap_or(0)),
+        device: storage::partition_path(&device, number.unwrap_or(is_partitioned.into())),
         label: storage::label(&field.get("label"), &format)?.filter(|it| it != "None"),
         options: storage::arguments(&field.get("extra_opts"))?,
         format,
-        wipe,
+        wipe: overwrite && number.is_some(),
+        wipe_unknown: overwrite && number.is_none(),
         ..Filesystem::default()
     };
     builder.config.storage.add_filesystem(field, filesystem)
@@ -108,7 +112,14 @@ fn mount(builder: &mut Builder, field: &Field, aliases: &Aliases, defaults: &[&s
         choices.find(|it| !matches!(*it, "" | "None")).unwrap_or_default()
     });
     let [source, target, kind, ..] = columns;
-    let resolved = device(aliases, source);
+    // As in cloud-init, a partitioned disk stands for its first partition.
+    let resolved = device(aliases, source).map(|path| {
+        let first = storage::partition_path(&path, 1);
+        if builder.config.storage.filesystems.iter().any(|it| it.device == first) { first } else { path }
+    });
+    if std::path::Path::new(target).starts_with("/var/lib/docker") {
+        field.warn(storage::DOCKER_DIRECTORY);
+    }
     if target.is_empty() {
         field.ignore("Proa has no default mounts to remove");
     } else if resolved.is_none() && (source.starts_with("ephemeral") || source == "swap") {

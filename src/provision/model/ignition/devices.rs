@@ -58,7 +58,12 @@ fn disk(builder: &mut Builder, field: &Field) -> Result {
         partitions.push(partition);
     }
     if device != BOOT_DISK && !partitions.iter().any(|it| it.label.as_deref().is_some_and(is_root_label)) {
-        builder.config.storage.disks.push(Disk { device, wipe: field.get("wipeTable").is_on()?, partitions });
+        builder.config.storage.disks.push(Disk {
+            device,
+            wipe: field.get("wipeTable").is_on()?,
+            keep: None,
+            partitions,
+        });
         return Ok(());
     }
     field.ignore(SYSTEM_DISK);
@@ -141,6 +146,7 @@ fn filesystem(builder: &mut Builder, item: &Field, name: Option<&str>) -> Result
     let path = path.filter(|_| is_mountable);
     let filesystem = Filesystem {
         wipe: field.get("wipeFilesystem").is_on()? | create.get("force").is_on()?,
+        wipe_unknown: false,
         label: storage::label(&field.get("label"), &format)?,
         uuid: field
             .get("uuid")
