@@ -64,7 +64,7 @@ struct Set {
     /// time to become healthy before a machine reverts the change, from 10s to 15m (default 3m)
     #[argh(option, arg_name = "duration", default = "DEFAULT_TIMEOUT_S", from_str_fn(seconds))]
     timeout: u64,
-    /// if a reboot is needed, skip the reboot lock and the drain
+    /// skip the quorum check and, for a reboot, the lock and the drain
     #[argh(switch)]
     force: bool,
     /// print the plan and change nothing
@@ -85,7 +85,7 @@ struct Unset {
     /// time to become healthy before a machine reverts the change, from 10s to 15m (default 3m)
     #[argh(option, arg_name = "duration", default = "DEFAULT_TIMEOUT_S", from_str_fn(seconds))]
     timeout: u64,
-    /// if a reboot is needed, skip the reboot lock and the drain
+    /// skip the quorum check and, for a reboot, the lock and the drain
     #[argh(switch)]
     force: bool,
     /// print the plan and change nothing
@@ -106,7 +106,7 @@ struct Apply {
     /// time to become healthy before a machine reverts the change, from 10s to 15m (default 3m)
     #[argh(option, arg_name = "duration", default = "DEFAULT_TIMEOUT_S", from_str_fn(seconds))]
     timeout: u64,
-    /// if a reboot is needed, skip the reboot lock and the drain
+    /// skip the quorum check and, for a reboot, the lock and the drain
     #[argh(switch)]
     force: bool,
     /// print the plan and change nothing

@@ -26,7 +26,7 @@ enum ContextCommand {
     Remove(Remove),
 }
 
-/// Save --endpoints and a copy of --identity under a name, and make that the current context.
+/// Save --endpoints and a copy of --identity under a name. With --endpoints, it becomes the current context.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "add")]
 struct Add {
@@ -120,16 +120,21 @@ impl Add {
             endpoints: target.endpoints()?.unwrap_or(old.endpoints),
             store_endpoints: self.store_endpoints.as_deref().map_or(old.store_endpoints, list),
             fleet_endpoints: self.fleet_endpoints.as_deref().map_or(old.fleet_endpoints, list),
-            identity: None,
+            ..old
         };
         if new.endpoints.is_empty() {
             return Err(
                 "specify some machines with --endpoints HOST,HOST; proactl discover finds them".into()
             );
         }
+        if let Some(pem) = &pem {
+            contexts::check_replacement(&self.name, &new, pem).await?;
+        }
         let context = contexts::save(&self.name, new, pem.as_deref())?;
-        contexts::switch(&self.name)?;
-        say(format!("The current context is {}.", self.name));
+        // Renewing an identity must not send the next command to another cluster.
+        let current = contexts::load()?.current.filter(|_| target.endpoints.is_none()).unwrap_or(self.name);
+        contexts::switch(&current)?;
+        say(format!("The current context is {current}."));
         if pem.is_none() && observe::open_store(&context).await.is_some() {
             eprintln!("warning: this cluster is unauthenticated; run proactl auth enable --key-file key.txt");
         } else if let Err(error) = Cluster::connect(context).await {

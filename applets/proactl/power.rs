@@ -1,5 +1,7 @@
 //! `proactl reboot`, `poweroff` and `retire`.
 
+use std::io::{self, IsTerminal};
+
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::{Result, power};
 
@@ -13,6 +15,12 @@ pub struct Reboot {
     /// skip the drain and the checks that protect the cluster
     #[argh(switch)]
     force: bool,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask on the terminal before rebooting several machines
+    #[argh(switch, short = 'y')]
+    yes: bool,
 }
 
 /// Drain and power off machines.
@@ -51,7 +59,8 @@ pub struct Retire {
 impl Reboot {
     pub async fn run(self, target: &Target) -> Result {
         let (cluster, machines) = target.machines(Scope::Explicit).await?;
-        power::reboot(&cluster, &machines, shutdown(self.force)).await
+        let yes = self.yes || machines.len() == 1 || !io::stdin().is_terminal();
+        power::reboot(&cluster, &machines, shutdown(self.force), consent(self.dry_run, yes)).await
     }
 }
 

@@ -161,7 +161,7 @@ impl Publish {
         plan.extend(
             foreign.map(|(it, status)| format!("{} keeps update.server={}.", it.name, status.update.server)),
         );
-        if !consent(self.dry_run, self.yes).approves(&plan)? {
+        if !consent(self.dry_run, self.yes).approves(&cluster.context, &plan)? {
             return Ok(());
         }
         let pass = cluster

@@ -37,7 +37,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/provision/agent", "proa-provision-agent", Kind::Io, &["proa-admin-model", "proa-base", "proa-boot", "proa-key", "proa-provision-model"]),
     ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
     ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key"]),
-    ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-etcd-api", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net"]),
+    ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-etcd-api", "proa-etcd-store", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net"]),
     ("src/admin/daemon", "proa-admin-daemon",  Kind::Io,   &["proa-admin-client", "proa-admin-model", "proa-base", "proa-provision-agent", "proa-boot", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-metrics", "proa-net", "proa-network-daemon", "proa-network-model", "proa-update-engine", "proa-update-model", "proa-update-server"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),

@@ -48,7 +48,7 @@ pub async fn enable(name: &str, mut context: Context, path: &Path, consent: Cons
         }
     }
     let machines = if context.identity.is_none() { fleet_machines(&context).await? } else { Vec::new() };
-    if !consent.approves(&plan)? {
+    if !consent.approves(&context, &plan)? {
         return Ok(());
     }
     file.save()?;
@@ -194,7 +194,7 @@ pub async fn disable(cluster: &Cluster, consent: Consent) -> Result<bool> {
         reports = all_running(cluster).await?;
     }
     let plan = "Remove the cluster key. ANYONE who can reach a machine gets root access, and proactl works only on the machines.";
-    if !consent.approves(&[plan.into()])? {
+    if !consent.approves(&cluster.context, &[plan.into()])? {
         return Ok(false);
     }
     let mut machines = observe::alive(&reports);

@@ -58,7 +58,7 @@ pub async fn save(
         None => None,
     };
     if let Some(export) = &export
-        && !export.is_approved(consent)?
+        && !export.is_approved(cluster, consent)?
     {
         return Ok(());
     }
@@ -69,6 +69,7 @@ pub async fn save(
     };
     directory.manifest.store =
         Some(directory.download(cluster.on(&machine), Route::ReadBackup, &backup.name, "store.db").await?);
+    directory.manifest.created_unix_s = Some(backup.created_unix_s);
     directory.manifest.key = backup.key;
     if let Some(export) = export {
         export.run(cluster, &mut directory).await?;

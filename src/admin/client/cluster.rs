@@ -107,6 +107,12 @@ impl Cluster {
         self.direct.iter().find(|(_, address)| **address == self.context.endpoints[0]).map(|(id, _)| id)
     }
 
+    /// Whether a machine responds at its own address, without an endpoint in between.
+    pub(crate) async fn responds_directly(&self, machine: &Machine) -> bool {
+        let response = timeout(HELLO_TIMEOUT, hello(machine.endpoint(), self.tls.clone())).await;
+        matches!(response, Ok(Ok((_, hello))) if hello.id == machine.id)
+    }
+
     /// Sorts machines for an operation after which they forward no more requests: endpoints come last.
     pub(crate) fn endpoints_last(&self, machines: &mut [Machine]) {
         machines.sort_by_key(|it| (self.direct.contains_key(&it.id), self.first_id() == Some(&it.id)));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use proa_admin_model::config::{Apply, Change, Plan, TrialState};
-use proa_admin_model::{inventory::Machine, redact::redact, route::Route, status::Status};
+use proa_admin_model::{inventory::Machine, quorum::Members, redact::redact, route::Route, status::Status};
 
 use crate::power::{BOOT_TIMEOUT, Shutdown, new_problems, start_reboot};
 use crate::{Cluster, Consent, Error, Result, observe, random_id, say};
@@ -51,15 +51,31 @@ impl Rollout {
             machines.iter().zip(plans).filter(|(_, plan)| !plan.differences.is_empty()).collect();
         if pending.is_empty() {
             say("Nothing to change.");
-        } else if consent
-            .approves(&pending.iter().map(|(machine, plan)| describe(machine, plan)).collect::<Vec<_>>())?
-        {
-            for (done, (machine, _)) in pending.iter().enumerate() {
+        } else if consent.approves(
+            &cluster.context,
+            &pending.iter().map(|(machine, plan)| describe(machine, plan)).collect::<Vec<_>>(),
+        )? {
+            for (done, (machine, plan)) in pending.iter().enumerate() {
                 let stopped =
                     format!("the rollout stopped after changing {done} of {} machines", pending.len());
+                self.check_quorum(cluster, machine, plan).await.map_err(|error| error.hint(&stopped))?;
                 self.apply(cluster, machine).await.map_err(|error| error.hint(&stopped))?;
                 say(format!("{}: healthy with the new settings", machine.name));
             }
+        }
+        Ok(())
+    }
+
+    async fn check_quorum(&self, cluster: &Cluster, machine: &Machine, plan: &Plan) -> Result {
+        let stops_member = machine.member.is_some() && (plan.reboot || plan.restart.contains("etcd"));
+        if !stops_member || self.shutdown == Shutdown::Forced {
+            return Ok(());
+        }
+        if Members::count(&observe::all(cluster).await?, std::slice::from_ref(machine)).restart_costs_quorum()
+        {
+            let cause =
+                format!("the store would lose its quorum while the member on {} restarts", machine.name);
+            return Err(Error::from(cause).hint("start the members that are down, or pass --force"));
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal};
 
+use proa_admin_model::context::Context;
+
 use crate::{Result, say};
 
 /// The operator's instruction for a procedure.
@@ -16,11 +18,12 @@ pub enum Consent {
 }
 
 impl Consent {
-    /// Prints a plan, and returns whether to carry it out.
+    /// Prints the cluster's name and a plan, and returns whether to carry it out.
     ///
     /// # Errors
     /// The operator declines, or there is no terminal to ask on.
-    pub fn approves(self, plan: &[String]) -> Result<bool> {
+    pub fn approves(self, context: &Context, plan: &[String]) -> Result<bool> {
+        say(format!("Cluster: {}", context.describe()));
         plan.iter().for_each(say);
         match self {
             Self::Given => {}

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use proa_admin_model::context::{Context, Contexts};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{About, Result};
+use crate::{About, Cluster, Result, identity, now_unix_ms, say, wire::Temporary};
 
 const FILE: &str = "contexts.json";
 
@@ -60,11 +60,11 @@ pub fn select(name: Option<&str>) -> Result<Option<(String, Context)>> {
     let Some(name) = name.map(str::to_owned).or_else(|| variable("PROA_CONTEXT")).or(all.current) else {
         return Ok(None);
     };
-    Ok(Some(
-        all.contexts
-            .remove_entry(&name)
-            .ok_or_else(|| format!("unknown context {name:?}; see proactl context list"))?,
-    ))
+    let context = all
+        .contexts
+        .remove(&name)
+        .ok_or_else(|| format!("unknown context {name:?}; see proactl context list"))?;
+    Ok(Some((name.clone(), Context { name: Some(name), ..context })))
 }
 
 /// Saves a context with a copy of this identity.
@@ -83,6 +83,27 @@ pub fn save(name: &str, mut context: Context, identity: Option<&str>) -> Result<
     context.identity = identity.map(|pem| write(&format!("{name}.identity"), pem.as_bytes())).transpose()?;
     all.contexts.insert(name.to_owned(), context.clone());
     write_json(FILE, &all).map(|()| context)
+}
+
+/// Protects the identity of an existing context, which may be the only one, before `pem` replaces it.
+///
+/// # Errors
+/// The cluster accepts the current identity, but not the new one.
+pub async fn check_replacement(name: &str, context: &Context, pem: &str) -> Result {
+    let current = context.identity.as_ref().and_then(|path| identity::read(path.as_ref()).ok());
+    let Some(current) = current.filter(|it| it != pem) else { return Ok(()) };
+    let path = write(&format!("{name}.identity.new"), pem.as_bytes())?;
+    let _temporary = Temporary(path.clone().into());
+    let Err(error) = Cluster::connect(Context { identity: Some(path), ..context.clone() }).await else {
+        return Ok(());
+    };
+    if Cluster::connect(context.clone()).await.is_ok() {
+        return Err(error)
+            .about(format!("the cluster refuses the new identity, so the context {name} is unchanged"));
+    }
+    let kept = write(&format!("{name}.identity.before-{}", now_unix_ms()), current.as_bytes())?;
+    say(format!("The new identity could not be checked. The previous one is kept in {kept}."));
+    Ok(())
 }
 
 /// Makes a context the current one.

@@ -18,6 +18,7 @@ mod pause;
 pub mod power;
 pub mod recovery;
 pub mod rotation;
+mod snapshot;
 pub mod support;
 pub mod updates;
 pub mod volumes;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proa_admin_model::status::{Status, reachable};
-use proa_admin_model::{inventory::Machine, route::Route, task::Task};
+use proa_admin_model::{inventory::Machine, quorum::Members, route::Route, task::Task};
 use proa_fleet_model::cordon::Cordon;
 use serde_json::json;
 
@@ -72,7 +72,12 @@ pub(crate) async fn wait_for_boot(cluster: &Cluster, machine: &Machine, before: 
 ///
 /// # Errors
 /// The first machine that does not come back healthy.
-pub async fn reboot(cluster: &Cluster, machines: &[Machine], shutdown: Shutdown) -> Result {
+pub async fn reboot(cluster: &Cluster, machines: &[Machine], shutdown: Shutdown, consent: Consent) -> Result {
+    let plan: Vec<String> =
+        machines.iter().map(|it| format!("Reboot {} ({}).", it.name, it.address)).collect();
+    if !consent.approves(&cluster.context, &plan)? {
+        return Ok(());
+    }
     for machine in machines {
         let before = cluster.on(machine).status().await?;
         start_reboot(cluster, machine, shutdown).await?;
@@ -120,19 +125,15 @@ pub async fn power_off(
     consent: Consent,
 ) -> Result {
     let reports = observe::all(cluster).await?;
-    let others: Vec<_> =
-        reachable(&reports).filter(|(other, _)| machines.iter().all(|it| it.id != other.id)).collect();
-    let drains = shutdown == Shutdown::Graceful && !others.is_empty();
-    let members = reachable(&reports).map(|(_, status)| status.store.members.len()).max().unwrap_or(0);
+    let has_others = reachable(&reports).any(|(other, _)| machines.iter().all(|it| it.id != other.id));
+    let drains = shutdown == Shutdown::Graceful && has_others;
     let loses_members = machines.iter().any(|machine| machine.member.is_some());
-    if drains
-        && loses_members
-        && others.iter().filter(|(_, status)| status.store.member.is_some()).count() <= members / 2
-    {
+    if drains && loses_members && !Members::count(&reports, &machines).others_have_quorum() {
         return Err("the store would lose its quorum; pass --force to power off anyway".into());
     }
     let verb = if drains { "Drain and power off" } else { "Power off" };
     if !consent.approves(
+        &cluster.context,
         &machines.iter().map(|it| format!("{verb} {} ({}).", it.name, it.address)).collect::<Vec<_>>(),
     )? {
         return Ok(());
@@ -172,6 +173,12 @@ pub async fn retire(
     if other.is_some() && cluster.context.endpoints.len() == 1 && cluster.first_id() == Some(&machine.id) {
         return Err(format!("{name} is the only endpoint; pass another machine with --endpoints").into());
     }
+    if Members::count(&reports, std::slice::from_ref(machine)).removal_costs_quorum() {
+        return Err(format!(
+            "the store would lose its quorum without {name}; first start or retire the members that are down"
+        )
+        .into());
+    }
     let mut plan = Vec::new();
     for volume in
         cluster.view().await?.volumes.iter().filter(|it| it.machine == machine.id && !own.is_empty())
@@ -189,7 +196,7 @@ pub async fn retire(
         true => format!("Remove {name} from the cluster. It is unreachable, so its disk is NOT erased: rotate the key unless it is destroyed."),
         false => format!("Remove {name} ({}) from the cluster, ERASE ITS DISK and power it off.", machine.address),
     });
-    if !consent.approves(&plan)? {
+    if !consent.approves(&cluster.context, &plan)? {
         return Ok(());
     }
     if other.is_some() && !own.is_empty() && shutdown == Shutdown::Graceful {

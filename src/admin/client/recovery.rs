@@ -1,5 +1,6 @@
 //! Restoring a backup, recovering from quorum loss, and rejoining a stale member.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use proa_admin_model::backup::{Archive, Export, Manifest};
@@ -17,7 +18,7 @@ use crate::backup::{self, Directory};
 use crate::power::SETTLE_TIMEOUT;
 use crate::rotation::RESUME;
 use crate::wire::{self, Temporary};
-use crate::{Cluster, Consent, Result, now_unix_ms, observe, random_id, retry, say, volumes};
+use crate::{About, Cluster, Consent, Result, now_unix_ms, observe, random_id, retry, say, volumes};
 
 struct Recovery<'a> {
     cluster: &'a Cluster,
@@ -48,6 +49,19 @@ impl<'a> Recovery<'a> {
         resumed.into_iter().chain([action, kept]).chain(lost).collect()
     }
 
+    /// Refuses to overrule members that only the endpoints cannot reach. They may be a working majority.
+    async fn check_lost(&self) -> Result {
+        let lost: Vec<&Machine> = unreachable(&self.reports).collect();
+        let responses =
+            observe::gather(lost.iter().map(|it| self.cluster.responds_directly(it)).collect()).await;
+        match lost.iter().zip(responses).find(|(_, responds)| *responds) {
+            None => Ok(()),
+            Some((machine, _)) => Err(format!(
+                "{} is running and may have newer data, but the endpoints cannot reach it; repair the network, \
+                 or see proactl doctor --endpoints {}", machine.name, machine.endpoint()).into()),
+        }
+    }
+
     async fn stage(&self, machine: &Machine, stage: Stage) -> Result {
         let revisions =
             reachable(&self.reports).filter_map(|(_, status)| Some(status.store.member.as_ref()?.revision));
@@ -74,7 +88,8 @@ impl<'a> Recovery<'a> {
         let steps = async {
             self.stage_all(&self.machines, Stage::Prepare).await?;
             self.stage_all(&self.machines, Stage::Stop).await?;
-            say("The old store is stopped, and its data is kept");
+            let stopped = if self.operation.source == Source::Running { "member" } else { "old store" };
+            say(format!("The {stopped} is stopped, and its data is kept"));
             // Members join one at a time.
             let is_static = reachable(&self.reports).any(|(_, it)| it.store.bootstrap != Default::default());
             let (first, rest) = self.machines.split_at(1);
@@ -117,8 +132,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// The volumes according to the store that is about to be replaced, if it still works.
-    async fn current_volumes(&self) -> Result<Vec<Volume>> {
+    /// The state of the store that is about to be replaced, if it still works.
+    async fn current_view(&self) -> Result<View> {
         let is_intact = reachable(&self.reports).all(|(_, it)| it.store.has_quorum && it.recovery.is_none());
         let view = if is_intact { self.cluster.view().await? } else { View::default() };
         match unreachable(&self.reports).find(|machine| view.machines.iter().any(|it| it.id == machine.id)) {
@@ -126,7 +141,7 @@ impl<'a> Recovery<'a> {
                 Err(format!("{} is running but its API is unreachable; repair it or power it off", it.name)
                     .into())
             }
-            None => Ok(view.volumes),
+            None => Ok(view),
         }
     }
 
@@ -211,7 +226,11 @@ async fn collect(
                 let (machine, backup) = backup::find(reports, source)?;
                 let body =
                     cluster.on(&machine).open(Route::ReadBackup, &component(source)).await?.into_body();
-                snapshot(download, wire::save(body, download, 0o600).await?, backup.key)
+                let sha256 = wire::save(body, download, 0o600).await?;
+                Manifest {
+                    created_unix_s: Some(backup.created_unix_s),
+                    ..snapshot(download, sha256, backup.key)
+                }
             }
         };
         if all.store.is_some() && manifest.store.is_some() {
@@ -220,6 +239,7 @@ async fn collect(
             )
             .into());
         }
+        all.created_unix_s = all.created_unix_s.or(manifest.created_unix_s);
         all.volumes.extend(manifest.volumes);
         (all.store, all.key) = (all.store.or(manifest.store), all.key.or(manifest.key));
     }
@@ -241,15 +261,16 @@ pub async fn restore(
         observe::all(cluster).await?,
         Temporary(std::env::temp_dir().join(format!("proa-{}.db", random_id()?))),
     );
-    let Manifest { store, key: needed, volumes: exports, .. } =
+    let Manifest { store, key: needed, volumes: exports, created_unix_s, .. } =
         collect(cluster, &reports, sources, &download.0).await?;
     let snapshot =
         store.ok_or("no snapshot was specified; to restore only volumes, use proactl volume import")?;
+    let contents = crate::snapshot::inspect(&snapshot.file).about(&snapshot.file)?;
     let is_known = |name: &String| {
         key.as_ref().is_some_and(|key| key.cluster() == *name)
             || reachable(&reports).any(|(_, it)| it.keys.contains(name) || it.retired_keys.contains(name))
     };
-    if let Some(name) = needed.filter(|name| !is_known(name)) {
+    if let Some(name) = needed.as_ref().filter(|name| !is_known(name)).or(contents.missing_key(is_known)) {
         return Err(format!(
             "the backup's secrets are encrypted with the cluster key {name}; pass it with --key-file FILE"
         )
@@ -259,7 +280,8 @@ pub async fn restore(
         key: key.map(|key| key.reveal()),
         ..Recovery::plan(cluster, reports, Source::Snapshot(snapshot.sha256))?
     };
-    let current = recovery.current_volumes().await?;
+    recovery.check_lost().await?;
+    let current = recovery.current_view().await?;
     let available = observe::alive(&recovery.reports);
     let lost: Vec<Machine> = exports
         .iter()
@@ -268,9 +290,13 @@ pub async fn restore(
         .collect();
     let chosen = successors(&lost, &available);
     let mut plan = recovery.describe(format!(
-        "Replace the store of {} machines with the snapshot. All later changes are undone.",
-        available.len()
+        "Replace the store of {} machines with the snapshot from {}. All later changes are undone.",
+        available.len(),
+        proa_base::utc::utc(
+            created_unix_s.unwrap_or(std::fs::metadata(&snapshot.file)?.mtime().unsigned_abs())
+        ),
     ));
+    plan.extend(contents.describe(&available, current.services.iter().map(|it| it.name.as_str())));
     plan.extend(exports.iter().map(|it| match chosen.get(&it.machine.id) {
         Some(machine) => format!("Import the volume {} on {}.", it.volume.id, machine.name),
         None => format!(
@@ -278,7 +304,7 @@ pub async fn restore(
             it.volume.id, it.machine.name
         ),
     }));
-    if !consent.approves(&plan)? {
+    if !consent.approves(&cluster.context, &plan)? {
         return Ok(());
     }
     if cluster.on(&recovery.seed).status().await?.recovery.is_none_or(|it| it.operation != recovery.operation)
@@ -291,7 +317,7 @@ pub async fn restore(
     recovery.import_global(&exports, &chosen).await?;
     recovery
         .run(async {
-            recovery.keep_pins(&current).await?;
+            recovery.keep_pins(&current.volumes).await?;
             recovery.import(&exports, &chosen).await?;
             recovery.forget_lost().await
         })
@@ -306,11 +332,12 @@ pub async fn restore(
 /// The store has a quorum, or no member survives.
 pub async fn recover(cluster: &Cluster, consent: Consent) -> Result {
     let recovery = Recovery::plan(cluster, observe::all(cluster).await?, Source::Survivor)?;
+    recovery.check_lost().await?;
     let action = format!(
         "Rebuild the store from {}. Writes that only the lost members had received are lost.",
         recovery.seed.name
     );
-    if consent.approves(&recovery.describe(action))? {
+    if consent.approves(&cluster.context, &recovery.describe(action))? {
         recovery.run(recovery.forget_lost()).await?;
         say("The store has a quorum again. Add machines to restore its redundancy.");
     }
@@ -338,5 +365,5 @@ pub async fn rejoin(cluster: &Cluster, machine: &Machine, consent: Consent) -> R
         "Make {} join the store of {} without its own data.",
         machine.name, recovery.seed.name
     ));
-    if consent.approves(&plan)? { recovery.run(async { Ok(()) }).await } else { Ok(()) }
+    if consent.approves(&cluster.context, &plan)? { recovery.run(async { Ok(()) }).await } else { Ok(()) }
 }

@@ -27,6 +27,14 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
         ));
         return cluster.identity().filter(|_| consent != Consent::DryRun).map_or(Ok(()), identity::finish);
     }
+    let name = file.key.cluster();
+    if reachable(&reports).any(|(_, it)| it.retired_keys.contains(&name) && !it.keys.contains(&name)) {
+        return Err(format!(
+            "{} contains a retired key, whose identities would work again; name a file that does not exist",
+            path.display()
+        )
+        .into());
+    }
     let machines = observe::alive(&reports);
     let mut plan = vec![
         file.plan(),
@@ -40,7 +48,7 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
     plan.extend(unreachable(&reports).map(|it| {
         format!("{} is unreachable and will be locked out. When it is back, run: proactl key readmit --key-file {} {}", it.name, path.display(), it.address)
     }));
-    if consent.approves(&plan)? {
+    if consent.approves(&cluster.context, &plan)? {
         file.save()?;
         run(cluster, &machines, &file.key).await.map_err(|error| error.hint(RESUME))?;
         say(format!("Keep {} safe: new machines, new identities and restores need it.", path.display()));
@@ -118,7 +126,7 @@ pub async fn readmit(
         "Send the current key to machine {:.8} at {endpoint}. Anyone with the old key could pose as that machine.",
         machine.first_id().map_or("", String::as_str)
     );
-    if consent.approves(&[plan])? {
+    if consent.approves(&cluster.context, &[plan])? {
         machine
             .any()
             .call::<()>(Route::Key, "", &Request { step: Step::Finish, key: Some(key.reveal()) })

@@ -51,9 +51,9 @@ impl Export {
         Ok(Self { volumes, machines, pause })
     }
 
-    pub fn is_approved(&self, consent: Consent) -> Result<bool> {
+    pub fn is_approved(&self, cluster: &Cluster, consent: Consent) -> Result<bool> {
         let plan = self.pause.describe();
-        Ok(plan.is_empty() || consent.approves(&plan)?)
+        Ok(plan.is_empty() || consent.approves(&cluster.context, &plan)?)
     }
 
     pub async fn run(&self, cluster: &Cluster, directory: &mut Directory) -> Result {
@@ -101,7 +101,7 @@ pub async fn export(
 ) -> Result {
     let export = Export::plan(cluster, Some(name), consistency).await?;
     let mut directory = Directory::create(path)?;
-    if !export.is_approved(consent)? {
+    if !export.is_approved(cluster, consent)? {
         return Ok(());
     }
     export.run(cluster, &mut directory).await?;
@@ -181,7 +181,7 @@ pub async fn import(
         return Err(format!("{} contains no such volumes", path.display()).into());
     }
     let pause = Pause::plan(cluster, &view, &volumes).await?;
-    if !consent.approves(&[pause.describe(), plan].concat())? {
+    if !consent.approves(&cluster.context, &[pause.describe(), plan].concat())? {
         return Ok(());
     }
     // After a failure, services stay stopped: only some of their volumes may have been replaced.
@@ -242,5 +242,5 @@ pub async fn relocate(cluster: &Cluster, name: &str, target: &Machine, consent: 
         archive(cluster, &machines, &volumes).await;
         Ok(())
     };
-    if consent.approves(&plan)? { pause.around(cluster, copy).await } else { Ok(()) }
+    if consent.approves(&cluster.context, &plan)? { pause.around(cluster, copy).await } else { Ok(()) }
 }

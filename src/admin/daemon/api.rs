@@ -137,7 +137,7 @@ async fn dispatch(
             *object = format!("{:?}", request.step).to_lowercase();
             json(&keys::change(daemon, request).await?)
         }
-        Route::CreateBackup => json(&backups::create(daemon).await?),
+        Route::CreateBackup => json(&backups::create(daemon, model::backup::Trigger::Request).await?),
         Route::ReadBackup => file(&backups::find(daemon, object)?).await?,
         Route::StageSnapshot => json(&recovery::stage_snapshot(request.into_body()).await?),
         Route::Recover => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proa_admin_client::{About, Error, Result, now_unix_ms, wire::Temporary};
-use proa_admin_model::backup::{Backup, RETRY_S, expired, is_due};
+use proa_admin_model::backup::{Backup, RETRY_S, Trigger, expired, is_due};
 use proa_etcd_api::etcdserverpb::{RangeRequest, StatusRequest};
 use proa_etcd_member::snapshot::{Hash, Snapshot};
 use tokio::{fs, io::AsyncWriteExt};
@@ -52,17 +52,17 @@ pub async fn schedule(daemon: Arc<Daemon>) {
         if inventory::is_replica(&daemon)
             && recovery::progress().is_none()
             && is_due(&list(&daemon), interval_s, now_unix_ms() / 1000)
-            && let Err(error) = create(&daemon).await
+            && let Err(error) = create(&daemon, Trigger::Schedule).await
         {
             tracing::warn!("the scheduled backup failed: {error}");
         }
     }
 }
 
-pub async fn create(daemon: &Daemon) -> Result<Backup> {
+pub async fn create(daemon: &Daemon, trigger: Trigger) -> Result<Backup> {
     static CREATING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _creating = CREATING.lock().await;
-    let result = write(daemon).await;
+    let result = write(daemon, trigger).await;
     *lock(&daemon.backup_error) = result.as_ref().err().map(ToString::to_string);
     let backup = result?;
     for old in expired(&list(daemon), daemon.settings.parsed("backup-keep")) {
@@ -72,7 +72,7 @@ pub async fn create(daemon: &Daemon) -> Result<Backup> {
     Ok(backup)
 }
 
-async fn write(daemon: &Daemon) -> Result<Backup> {
+async fn write(daemon: &Daemon, trigger: Trigger) -> Result<Backup> {
     let directory = daemon.settings.get("backup-directory");
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await.about(directory)?;
     let (created_unix_s, temporary) = (now_unix_ms() / 1000, Temporary(path(daemon, &machine_id(), "part")));
@@ -82,7 +82,7 @@ async fn write(daemon: &Daemon) -> Result<Backup> {
     let time = proa_base::utc::utc(created_unix_s).replace(['-', ':'], "").replace(' ', "T");
     let name = format!("{time}-{:.8}-{sequence}", machine_id());
     let key = proa_net::tls::read_keys(&daemon.key_file).ok().map(|keys| keys.own.cluster());
-    let backup = Backup { name, sequence, created_unix_s, revision, size_bytes, key };
+    let backup = Backup { name, sequence, created_unix_s, revision, size_bytes, key, trigger };
     fs::rename(&temporary.0, path(daemon, &backup.name, "db")).await?;
     save(path(daemon, &backup.name, "json"), &backup).await?;
     Ok(backup)

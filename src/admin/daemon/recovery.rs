@@ -172,9 +172,14 @@ impl Recovery<'_> {
         }
         inventory::list(self.daemon).await;
         // The client uses fleetd next.
-        systemctl("restart fleetd").await?;
-        systemctl("--no-block restart locksmithd").await?;
-        systemctl("--no-block try-restart netd").await.map(drop)
+        for (command, unit) in
+            [("restart", "fleetd"), ("--no-block restart", "locksmithd"), ("--no-block try-restart", "netd")]
+        {
+            if systemctl(&format!("show --value --property=LoadState {unit}")).await?.trim() != "masked" {
+                systemctl(&format!("{command} {unit}")).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn restart_member(&self) -> Result {

@@ -1,6 +1,6 @@
 //! The machine's status. Each source is probed concurrently and with a timeout, because any of them may be hung.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use http::Request;
@@ -80,6 +80,7 @@ pub async fn status(daemon: &Daemon) -> Status {
             has_data,
             member: member.and_then(describe_member),
             members: members.unwrap_or_default(),
+            configured_size: daemon.etcd().map_or(0, configured_size),
             bootstrap,
         },
         keys: keys.iter().flat_map(|keys| keys.all()).map(ClusterKey::cluster).collect(),
@@ -139,6 +140,12 @@ fn describe_member(status: StatusResponse) -> Option<Member> {
 async fn members(daemon: &Daemon) -> Result<BTreeMap<String, Vec<String>>> {
     let list = daemon.fleet()?.local.member_list(MemberListRequest { linearizable: false }).await?;
     Ok(list.members.into_iter().map(|member| (format!("{:x}", member.id), member.peer_urls)).collect())
+}
+
+fn configured_size(etcd: &Settings) -> usize {
+    let entries = etcd.list("initial-cluster");
+    let names: BTreeSet<_> = entries.iter().map(|entry| entry.split('=').next()).collect();
+    etcd.get("discovery").split_once("?size=").and_then(|(_, size)| size.parse().ok()).unwrap_or(names.len())
 }
 
 pub fn bootstrap(etcd: &Settings) -> Bootstrap {

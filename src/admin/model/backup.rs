@@ -28,18 +28,33 @@ pub struct Backup {
     pub size_bytes: u64,
     /// The name of the cluster key that decrypts its secrets.
     pub key: Option<String>,
+    /// The cause of its creation.
+    pub trigger: Trigger,
+}
+
+/// The cause of a backup. Each has its own retention, so that requests cannot displace the scheduled history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Trigger {
+    /// `proad.backup-interval`.
+    #[default]
+    Schedule,
+    /// A command of `proactl`.
+    Request,
 }
 
 /// Whether a machine with these backups, oldest first, should create another one.
 pub fn is_due(backups: &[Backup], interval_s: u64, now_unix_s: u64) -> bool {
-    interval_s > 0 && backups.last().is_none_or(|last| last.created_unix_s.abs_diff(now_unix_s) >= interval_s)
+    let last = backups.iter().rfind(|it| it.trigger == Trigger::Schedule);
+    interval_s > 0 && last.is_none_or(|last| last.created_unix_s.abs_diff(now_unix_s) >= interval_s)
 }
 
-/// The backups beyond the newest `keep`, except the one with the highest revision: snapshots of a store that
-/// has lost its data must not displace the last good one.
+/// The backups beyond the newest `keep` of each trigger, except the one with the highest revision: snapshots of a
+/// store that has lost its data must not displace the last good one.
 pub fn expired(backups: &[Backup], keep: usize) -> Vec<&Backup> {
     let highest = backups.iter().max_by_key(|backup| backup.revision);
-    backups.iter().rev().skip(keep).filter(|backup| Some(*backup) != highest).collect()
+    let old = |trigger| backups.iter().rev().filter(move |it| it.trigger == trigger).skip(keep);
+    old(Trigger::Schedule).chain(old(Trigger::Request)).filter(|backup| Some(*backup) != highest).collect()
 }
 
 /// The contents of a backup directory.
@@ -52,6 +67,8 @@ pub struct Manifest {
     pub store: Option<Archive>,
     /// The name of the cluster key that decrypts the snapshot's secrets.
     pub key: Option<String>,
+    /// The time of the snapshot.
+    pub created_unix_s: Option<u64>,
     /// The exported volumes.
     pub volumes: Vec<Export>,
 }
@@ -96,6 +113,19 @@ mod tests {
         check(&[1, 2], &[]);
         check(&[5, 5, 5, 5], &[1, 0]);
         check(&[800, 900, 1, 2, 3], &[2, 0]);
+    }
+
+    #[test]
+    fn requested_backups_neither_displace_nor_postpone_scheduled_ones() {
+        let requested = |sequence| Backup {
+            sequence,
+            created_unix_s: 100,
+            trigger: Trigger::Request,
+            ..Backup::default()
+        };
+        let backups = [Backup::default(), requested(1), requested(2), requested(3)];
+        assert_eq!(expired(&backups, 2), [&backups[1]]);
+        assert!(is_due(&backups, 100, 100));
     }
 
     #[test]

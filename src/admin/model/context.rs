@@ -23,6 +23,9 @@ pub struct Contexts {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Context {
+    /// The name by which it was selected.
+    #[serde(skip)]
+    pub name: Option<String>,
     /// The `HOST:PORT` of the machine API on some machines.
     pub endpoints: Vec<String>,
     /// The store's URLs, if they are not on port 2379 of those machines.
@@ -34,6 +37,16 @@ pub struct Context {
 }
 
 impl Context {
+    /// The cluster's name and addresses, for the plan of a change.
+    pub fn describe(&self) -> String {
+        let hosts = self.hosts().collect::<Vec<_>>().join(", ");
+        match &self.name {
+            Some(name) => format!("{name} ({hosts})"),
+            None if hosts.is_empty() => "that of this machine".to_owned(),
+            None => hosts,
+        }
+    }
+
     /// The hosts of the endpoints.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         self.endpoints.iter().filter_map(|endpoint| Some(endpoint.rsplit_once(':')?.0))

@@ -13,7 +13,7 @@ const MAX_MESSAGE_BYTES: usize = 7680;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Query {
-    /// Only these units.
+    /// Only these units, and the replicas of these services.
     pub units: Vec<String>,
     /// Only the kernel.
     pub kernel: bool,
@@ -35,6 +35,8 @@ impl Query {
         let fixed = ["journalctl", "--no-pager", "--quiet", "--no-hostname", "--output=short-iso"];
         let mut words: Vec<String> = fixed.into_iter().chain(flags).map(str::to_owned).collect();
         words.extend(self.units.iter().map(|unit| format!("--unit={unit}")));
+        let services = self.units.iter().filter(|name| !name.contains('@') && !name.ends_with(".service"));
+        words.extend(services.map(|name| format!("--unit={name}@*.service")));
         words.extend(self.since.iter().map(|since| format!("--since={since}")));
         words.extend(self.lines.map(|lines| format!("--lines={lines}")));
         words

@@ -89,6 +89,8 @@ pub struct Store {
     pub member: Option<Member>,
     /// The peer URLs of all members, by ID.
     pub members: BTreeMap<String, Vec<String>>,
+    /// The number of members in the settings; 0 if they do not tell.
+    pub configured_size: usize,
     /// The way in which this machine finds the other members.
     pub bootstrap: Bootstrap,
 }

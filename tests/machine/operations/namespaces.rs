@@ -97,7 +97,9 @@ fn everyday_tasks_need_no_console() {
     operator.wait_for("etcdctl put greeting again", &["OK"]);
     operator
         .run("fleetctl list-machines; locksmithctl status; omahactl group list; proactl exec -m $M3 true");
-    operator.expect_error("proactl poweroff -m $M3 --yes", "lose its quorum");
+    for command in ["poweroff", "retire", "config set etcd.election-timeout=2000"] {
+        operator.expect_error(&format!("proactl {command} -m $M3 --yes"), "lose its quorum");
+    }
     operator.expect("proactl retire -m $M1 --yes", "NOT erased");
     operator.expect(
         "echo members=$(etcdctl member list | wc -l) machines=$(proactl status | grep -c ^proa-)",
@@ -129,6 +131,7 @@ fn services_survive_a_new_key_and_the_loss_of_all_disks() {
     site.boot(4, LAN, "--key-file key.txt");
     wait_until_healthy(&site.operator, 3);
     site.operator.expect_error("proactl restore --yes monday", "pass it with --key-file");
+    site.operator.expect_error("proactl restore --yes monday/store.db", "pass it with --key-file");
     site.operator.kill_at("proactl restore --yes --key-file monday.txt monday", "connected to the new store");
     site.operator.run("proactl restore --yes --key-file monday.txt monday");
     site.operator.wait_for(READ_DATA, &DATA);
@@ -149,6 +152,10 @@ fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
     site.operator.expect_error("exec 3<>/dev/tcp/10.99.0.1/2387", "Connection refused");
     recovery::enable_authentication(&site.operator);
     recovery::restore_in_place(&site.operator);
+    site.machines[0].ask("ip route add blackhole 10.99.0.2/31");
+    site.operator.wait_for("proactl store recover --dry-run --endpoints 10.99.0.1", &["may have newer data"]);
+    site.machines[0].ask("ip route del blackhole 10.99.0.2/31");
+    wait_until_healthy(&site.operator, 3);
     recovery::recover_quorum(&site.operator, || site.machines[1..].iter_mut().for_each(Machine::power_cut));
 
     site.machines[1].boot(&site.place.network);

@@ -113,7 +113,12 @@ fn everyday_tasks_and_doctor() {
 #[test]
 #[ignore = "long: make operations"]
 fn authentication_restore_and_quorum_loss() {
-    let Some(Site { operator, cluster, .. }) = &mut has_image().then(|| Site::boot(None)) else { return };
+    // A recovery connects to the lost machines' own addresses, so it needs an isolated network.
+    let Some(Site { operator, cluster, .. }) =
+        &mut (has_image() && proa_test_support::prerequisites::may_mount()).then(|| Site::boot(None))
+    else {
+        return;
+    };
     recovery::enable_authentication(operator);
     recovery::restore_in_place(operator);
     recovery::recover_quorum(operator, || cluster.machines[1..].iter_mut().for_each(Machine::power_off));

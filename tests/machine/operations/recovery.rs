@@ -96,6 +96,8 @@ pub fn rotate_key_under_load(operator: &Operator, kill_at: &[&str]) {
         operator.expect_error(&format!("PROA_IDENTITY=.config/proa/test.identity.previous {client}"), error);
     }
     operator.run("mv key.txt old.txt; mv new.txt key.txt");
+    operator.expect_error("proactl key rotate --key-file old.txt --yes", "contains a retired key");
+    operator.expect_error("proactl context add test --key-file old.txt", "refuses the new identity");
 }
 
 pub fn restore_in_place(operator: &Operator) {
@@ -104,8 +106,10 @@ pub fn restore_in_place(operator: &Operator) {
         "PROA_KEY_FILE=key.txt proa-key issue --name gone --role operator >gone.key; proa-key revoke gone",
     );
     operator.run("etcdctl snapshot save damaged.db; printf x | dd of=damaged.db bs=1 seek=9000 conv=notrunc status=none");
-    operator.expect_error("proactl restore --yes damaged.db", "cannot unpack the snapshot");
+    operator.expect_error("proactl restore --dry-run damaged.db", "damaged, truncated or not a snapshot");
     operator.expect("proactl restore --dry-run $(cat name); etcdctl get marker", "marker\nafter");
+    operator.expect("proactl restore --dry-run $(cat name)", "Cluster: test (");
+    operator.run("proactl exec -m $M2 systemctl mask --now locksmithd");
     operator.kill_at("proactl restore --yes $(cat name)", "The old store is stopped");
     operator.expect_error("proactl doctor", "[unfinished-recovery]");
     operator.expect("proactl restore --yes $(cat name); etcdctl get marker", "marker\nbefore");

@@ -35,7 +35,20 @@ fn workloads(view: &View, findings: &mut Findings) {
     for service in &view.services {
         let name = &service.name;
         if let Some(Waiting::Placement(reason)) = &service.waiting {
+            let mut own =
+                view.volumes.iter().filter(|it| !it.per_machine && it.users.contains(&name.to_string()));
+            let remedy = match own.any(|volume| view.machines.iter().all(|it| it.id != volume.machine)) {
+                true => {
+                    "start that machine, or restore the data with proactl volume import --to MACHINE BACKUP"
+                }
+                false => remedy,
+            };
             findings.error("unschedulable", format!("service {name} cannot be scheduled: {reason}"), remedy);
+        }
+        if service.state == State::Degraded {
+            let cause = format!("service {name} has {} of {} replicas ready", service.ready, service.desired);
+            let report = if service.ready == 0 { Findings::error } else { Findings::warning };
+            report(findings, "degraded-service", cause, format!("read fleetctl journal {name}"));
         }
         if let Some(failure) = service.failure.as_ref().filter(|_| service.state == State::Failed) {
             let remedy = format!("read fleetctl journal {name}, and deploy a fix with fleetctl up");

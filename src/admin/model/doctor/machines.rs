@@ -22,8 +22,8 @@ pub(super) fn check(observation: &Observation, findings: &mut Findings) {
         findings.warning("version-skew", cause, "update it from a separate update server (omahad)");
     }
     if let Some(names) = list(down.iter().map(|machine| &machine.name)) {
-        let remedy =
-            "proactl status shows the error; start the machine, or remove it with proactl retire -m MACHINE";
+        let remedy = "proactl status shows the error; start the machine, run proactl key readmit if it missed a key \
+             rotation, or remove it with proactl retire -m MACHINE";
         findings.error("unreachable-machine", format!("no response from {names}"), remedy);
     }
     let open = list(machines.clone().filter(|(_, status)| status.is_open).map(|(machine, _)| &machine.name));

@@ -59,6 +59,11 @@ fn members(observation: &Observation, findings: &mut Findings) {
             "start its machine or read proactl logs -u etcd; if it is lost for good, run proactl retire -m MACHINE \
              (with LAN discovery, a standby machine replaces it after etcd.replace-member-after)",
         ),
+        (true, None) if (1..store.configured_size.min(observation.machines.len())).contains(&store.members.len()) => findings.warning(
+            "missing-member",
+            format!("the store has only {} of {} members", store.members.len(), store.configured_size),
+            "run proactl store rejoin -m MACHINE for a machine that is not a member",
+        ),
         (true, None) => {}
     }
     for (machine, member) in running {

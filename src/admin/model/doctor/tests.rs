@@ -60,3 +60,20 @@ fn routine_work_is_not_reported_until_it_is_overdue() {
     });
     check("stale-backup", |it, _| it.machines[0].status.iter_mut().for_each(|status| status.uptime_s = 3600));
 }
+
+#[test]
+fn a_member_is_missing_only_if_a_machine_could_take_its_place() {
+    let shrink = |it: &mut Observation, configured_size| {
+        for store in it.machines.iter_mut().flat_map(|it| &mut it.status).map(|it| &mut it.store) {
+            store.members.retain(|id, _| id == "a");
+            store.member.take_if(|member| member.id != "a");
+            store.configured_size = configured_size;
+        }
+    };
+    check("missing-member", |it, _| shrink(it, 3));
+    check("", |it, _| shrink(it, 1));
+    check("", |it, _| {
+        it.machines.truncate(1);
+        shrink(it, 3);
+    });
+}
