@@ -86,7 +86,7 @@ fn update_and_roll_back(commit: &str, hardware: &str) {
     machine.run(&has_started(2));
     assert_eq!(machine.run(state).0, before);
     machine.run_all(
-        "ls /lib/modules/$(uname -r); dmesg | grep 'heap alloc:on'; ip link add test type wireguard",
+        "modinfo wireguard | grep vermagic; dmesg | grep 'heap alloc:on'; ip link add test type wireguard",
     );
 
     // What the new release wrote, the old one reads.
