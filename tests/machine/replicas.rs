@@ -187,9 +187,11 @@ fn a_replica_never_starts_on_data_that_has_vanished() {
         install(machine, "remove", &container_unit::remove_volume(source));
         machine.run("fleet-container remove-volume /run/systemd/system/remove.service").status.success()
     };
-    assert!(run("db@1", "1", "touch /volume/row; echo own >/data/same; ln -sf /tmp/outside /data/version"));
+    assert!(run("db@1", "1", "touch /volume/row; echo own >/data/same"));
     assert!(remove("shop_d"), "a prefix names no volume");
     assert!(run("db@2", "2", "[ -e /part/row ] && grep own /data/same && grep 2 /data/version"));
+    machine.ask(&format!("ln -sf /tmp/outside {directory}/version"));
+    assert!(run("db@7", "3", "[ -L /data/version ]"));
     machine.ask(&format!("[ ! -e /tmp/outside ] && rm -r {directory}"));
     assert!(!run("db@3", "2", "true"));
     wait_for_log(machine, "db@3", &format!("run `mkdir -p {directory}`"));

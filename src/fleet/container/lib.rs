@@ -6,6 +6,7 @@
 
 mod cleanup;
 mod crun;
+mod disks;
 mod error;
 mod exec;
 mod files;
@@ -15,6 +16,7 @@ mod output;
 mod podman;
 mod replica;
 mod run;
+mod seed;
 mod supervisor;
 mod syscall;
 pub mod terminal;

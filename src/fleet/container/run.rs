@@ -17,7 +17,7 @@ use crate::output::{self, Relay};
 use crate::replica::{self, Replica, set_ready, set_status};
 use crate::supervisor::Supervisor;
 use crate::syscall::{self, Process};
-use crate::{Error, cleanup, files, image, network, podman, terminal, volumes};
+use crate::{Error, cleanup, disks, files, image, network, podman, terminal, volumes};
 
 /// Runs the container of a replica's unit. Returns its exit status, or 0 after a requested stop.
 ///
@@ -51,6 +51,7 @@ fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
     proa_docker_engine::restore_ballast();
     let image = image::ensure(&instance.container)?;
     set_status(STATUS_STARTING);
+    disks::wait(&instance.container.mounts)?;
     for path in anonymous_volumes(&instance.container, &image.config) {
         eprintln!(
             "warning: the image's volume {path} is deleted when the container exits; mount a named volume there to keep its data"

@@ -12,13 +12,12 @@ use proa_fleet_model::service::container::{
 use proa_fleet_model::service::{container_unit, name::Name};
 
 use crate::replica::{self, Replica};
+use crate::seed::{self, Tree};
 use crate::{Error, files, podman};
 
 /// The directory of the markers. It is outside container storage, so that it survives a reset of that.
 const MARKERS: &str = "/var/lib/proa/volume-markers";
 const LOCK: &str = "volumes";
-
-type Tree<'a> = [(&'a Path, &'a ShippedFile)];
 
 /// Creates the source of each mount, and returns podman's options.
 pub fn prepare(replica: &Replica, confidential: &Confidential) -> Result<Vec<String>, Error> {
@@ -111,8 +110,7 @@ fn prepare_volume(name: &str, options: Option<&[String]>) -> Result<(), Error> {
     write_marker(&Marker { source: name.to_owned(), ..Marker::default() })
 }
 
-/// Copies only the files that changed on the client, so the container's changes to the others survive.
-fn prepare_directory(source: &str, seed: &Tree) -> Result<(), Error> {
+fn prepare_directory(source: &str, tree: &Tree) -> Result<(), Error> {
     let _lock = replica::lock(LOCK)?;
     let (path, before) = (Path::new(source), read_marker(&marker_path(source))?);
     match (path.try_exists().map_err(Error::file("read", path))?, &before) {
@@ -128,18 +126,9 @@ fn prepare_directory(source: &str, seed: &Tree) -> Result<(), Error> {
         // Seeded files are confidential whatever their mode.
         files::create_private_directory(root)?;
     }
-    fs::create_dir_all(root)
-        .and_then(|()| files::create_below(root, below))
-        .map_err(Error::file("create", path))?;
-    let is_empty = fs::read_dir(path).map_err(Error::file("read", path))?.next().is_none();
-    let mut marker = Marker { source: source.to_owned(), ..before.clone().unwrap_or_default() };
-    for (relative, file) in seed {
-        let new = file.content.as_ref().map(|content| fingerprint(&content.0)).unwrap_or_default();
-        let old = marker.seeded.insert(relative.to_string_lossy().into_owned(), new.clone());
-        if is_empty || old != Some(new) {
-            files::install(root, &below.join(relative), file)?;
-        }
-    }
+    fs::create_dir_all(root).map_err(Error::file("create", path))?;
+    let marker = Marker { source: source.to_owned(), ..before.clone().unwrap_or_default() };
+    let marker = seed::apply(root, below, &marker, tree)?;
     if before.as_ref() == Some(&marker) {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! Rules for volumes, data directories and shipped files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,9 @@ pub struct Marker {
     pub source: String,
     /// The [`fingerprint`] of each file that was copied into the directory, by relative path.
     pub seeded: BTreeMap<String, String>,
+    /// The files that the last change added to an existing directory. Its rollback removes them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub added: BTreeSet<String>,
 }
 
 /// A hash for file names and change detection.

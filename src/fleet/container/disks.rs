@@ -1,0 +1,109 @@
+//! Waits for the file systems that hold a container's data.
+//!
+//! `RequiresMountsFor=` would fail the unit for good, and would not reach the units of earlier releases.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use proa_fleet_model::runtime::volume::is_data_directory;
+use proa_fleet_model::service::container::{Mount, MountSource};
+
+use crate::{Error, files};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns once everything that `/etc/fstab` or a mount unit puts at or above the sources is mounted.
+pub fn wait(mounts: &[Mount]) -> Result<(), Error> {
+    let mut reported = BTreeSet::new();
+    while let Some(path) = first_unmounted(mounts)? {
+        if reported.insert(path.clone()) {
+            eprintln!(
+                "waiting until {path} is mounted; attach its disk, or remove it from /etc/fstab or the mount units"
+            );
+        } else {
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+        Command::new("systemctl")
+            .args(["start", "--", &path])
+            .output()
+            .map_err(Error::io("start systemctl"))?;
+    }
+    Ok(())
+}
+
+fn sources(mount: &Mount) -> Vec<PathBuf> {
+    match &mount.source {
+        MountSource::Host { path, .. } => vec![path.into()],
+        // `docker.service` waits for the directory of the other volumes.
+        MountSource::Volume { create, .. } => {
+            let devices = create.iter().flatten().filter_map(|it| it.strip_prefix("--opt=device="));
+            devices.map(PathBuf::from).collect()
+        }
+        MountSource::Shipped(_) | MountSource::Secret(..) => Vec::new(),
+    }
+}
+
+/// The other path of a directory that `/init` mounts from `/var`.
+fn alias(path: &Path) -> Option<PathBuf> {
+    let (root, relative) = path
+        .strip_prefix("/var")
+        .map(|it| ("/", it))
+        .or(path.strip_prefix("/").map(|it| ("/var", it)))
+        .ok()?;
+    let is_shared = ["home", "opt", "root", "srv"].iter().any(|top| relative.starts_with(top));
+    is_shared.then(|| Path::new(root).join(relative))
+}
+
+fn first_unmounted(mounts: &[Mount]) -> Result<Option<String>, Error> {
+    let mut paths: Vec<PathBuf> = mounts.iter().flat_map(sources).collect();
+    paths.extend(
+        paths
+            .iter()
+            .filter_map(|it| it.ancestors().find_map(|it| it.canonicalize().ok()))
+            .collect::<Vec<_>>(),
+    );
+    paths.extend(paths.iter().filter_map(|it| alias(it)).collect::<Vec<_>>());
+    paths.retain(|it| it.is_absolute() && is_data_directory(&it.to_string_lossy(), &[]));
+    let candidates: BTreeSet<&Path> = paths.iter().flat_map(|path| path.ancestors()).collect();
+    if candidates.is_empty() {
+        return Ok(None);
+    }
+    let mut command = Command::new("systemctl");
+    command.args(["show", "--property=LoadState,ActiveState", "--"]).args(&candidates);
+    let output = command.output().map_err(Error::io("start systemctl"))?;
+    if !output.status.success() {
+        let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        return Err(Error::io("list the mount units")(std::io::Error::other(message)));
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    let has = |unit: &str, property| unit.lines().any(|line| line == property);
+    // systemd has no unit for a new entry until it reloads, nor for any device if it runs in a container.
+    let fstab = files::read_optional("/etc/fstab".as_ref())?.unwrap_or_default();
+    let listed = mount_points(&String::from_utf8_lossy(&fstab));
+    let is_resolved = |path: &Path| !path.ancestors().any(Path::is_symlink);
+    let unmounted = candidates.into_iter().zip(text.split("\n\n")).find(|(path, unit)| {
+        (has(unit, "LoadState=loaded") || (listed.contains(*path) && is_resolved(path)))
+            && !has(unit, "ActiveState=active")
+    });
+    Ok(unmounted.map(|(path, _)| path.display().to_string()))
+}
+
+/// The mount points in an fstab.
+fn mount_points(fstab: &str) -> BTreeSet<PathBuf> {
+    let entries = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
+    entries
+        .filter_map(|line| Some(PathBuf::from(line.split_whitespace().nth(1)?.replace("\\040", " "))))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn comments_are_not_mount_points() {
+        let points =
+            super::mount_points(" #LABEL=a /srv/old xfs\n\nLABEL=b\t/srv/my\\040disk/ xfs nofail\r\n");
+        assert_eq!(points, ["/srv/my disk".into()].into());
+    }
+}
