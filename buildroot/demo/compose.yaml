@@ -27,6 +27,7 @@ services:
       - data:/data
     healthcheck:
       test: [CMD, valkey-cli, -e, ping]
+      start_period: 1m
     restart: always
 
 volumes:

@@ -1,5 +1,6 @@
 //! Services on machines with the image's systemd and podman.
 
+mod data;
 mod fencing;
 mod lifecycle;
 mod secrets;

@@ -210,6 +210,16 @@ pub async fn down(remote: &Remote, args: &Down) -> Result<u8, Error> {
     /// Deleting a volume takes seconds, unless a container that is not a replica still uses it.
     const VOLUME_TIMEOUT: Duration = Duration::from_secs(300);
     let name = name_to_remove(args)?;
+    // The API falls back to the service of that name, which a project must never select.
+    if args.target.as_deref() != Some(name.as_str())
+        && let [service] = &statuses(remote, Some(name.as_str())).await?[..]
+        && service.stack != name
+    {
+        return Err(message(format!(
+            "the project {name} is not deployed; the service of that name belongs to the stack {}",
+            service.stack
+        )));
+    }
     change(remote, Method::DELETE, &format!("stacks/{name}?volumes={}", args.volumes), None).await?;
     if args.no_block {
         return Ok(0);

@@ -12,6 +12,7 @@ use crate::node::{Node, Value};
 /// Docker's default for both the interval and the timeout of a health check.
 const DEFAULT_CHECK_MS: u64 = 30_000;
 const DEFAULT_RETRIES: u32 = 3;
+const DEFAULT_START_INTERVAL_MS: u64 = 5_000;
 
 pub fn translate(service: &mut Service) {
     mode(service);
@@ -30,17 +31,21 @@ fn mode(service: &mut Service) {
     if !matches!(mode, "replicated" | "global" | "replicated-job" | "global-job") {
         service.refuse("deploy.mode", "expected replicated, global, replicated-job or global-job");
     }
-    // Inactive services count too, so that activating a profile does not redeploy this one.
-    let all = service.project.root.map("services").map(|(_, it)| it).chain(service.project.inactive.values());
-    let mut dependents = all.filter_map(|other| other.entry("depends_on", service.name));
-    service.spec.job = mode.ends_with("-job")
-        || dependents.any(|it| it.text("condition") == "service_completed_successfully");
+    service.spec.job = mode.ends_with("-job") || is_awaited(service, "service_completed_successfully");
     service.spec.global = mode.starts_with("global");
     if service.spec.global {
         service.ignore("deploy.replicas", "a global service has one replica on each machine");
     } else {
         service.replicas = count(service.node, "deploy.replicas").or(count(service.node, "scale"));
     }
+}
+
+/// Whether another service depends on this condition. Inactive services count too, so that activating a profile
+/// does not redeploy this one.
+fn is_awaited(service: &Service, condition: &str) -> bool {
+    let all = service.project.root.map("services").map(|(_, it)| it).chain(service.project.inactive.values());
+    all.filter_map(|other| other.entry("depends_on", service.name))
+        .any(|it| it.text("condition") == condition)
 }
 
 fn dependencies(service: &mut Service) {
@@ -75,8 +80,10 @@ fn restart(service: &mut Service) {
     let key = if policy.is_some() { "deploy.restart_policy.condition" } else { "restart" };
     let text = service.node.text(key);
     let attempts = text.strip_prefix("on-failure:").and_then(|count| count.parse().ok());
+    // Swarm's default is `any`, but a Compose file relies on a finished container staying down.
+    let is_swarm = !service.spec.job && (service.spec.global || service.replicas > Some(1));
     let condition = match text {
-        "" if policy.is_none() => RestartCondition::OnFailure,
+        "" if policy.is_none() && !is_swarm => RestartCondition::OnFailure,
         "" | "any" | "always" | "unless-stopped" => RestartCondition::Always,
         "no" | "none" => RestartCondition::Never,
         _ if text == "on-failure" || attempts.is_some() => RestartCondition::OnFailure,
@@ -169,6 +176,10 @@ fn constraint(service: &mut Service, item: &Node) {
 fn update_policy(service: &mut Service, key: &str) -> UpdatePolicy {
     let mut policy = UpdatePolicy::default();
     policy.timeout_ms = policy.timeout_ms.max(time_to_unhealthy_ms(&service.confidential.health_check));
+    if is_awaited(service, "service_healthy") {
+        // An early probe can pass on the temporary server with which a database initializes itself.
+        policy.monitor_ms = policy.monitor_ms.max(first_probe_ms(&service.confidential.health_check));
+    }
     let Some(config) = service.node.get(key) else { return policy };
     policy.parallelism = count(config, "parallelism").unwrap_or(policy.parallelism);
     policy.delay_ms = milliseconds(config, "delay").unwrap_or(policy.delay_ms);
@@ -182,6 +193,14 @@ fn update_policy(service: &mut Service, key: &str) -> UpdatePolicy {
         _ => service.refuse(&action, "expected rollback, pause or continue"),
     }
     policy
+}
+
+/// The time after which Docker runs a health check for the first time.
+fn first_probe_ms(check: &HealthCheck) -> u64 {
+    match check.start_period_ms {
+        Some(1..) => check.start_interval_ms.unwrap_or(DEFAULT_START_INTERVAL_MS),
+        Some(0) | None => check.interval_ms.filter(|ms| *ms > 0).unwrap_or(DEFAULT_CHECK_MS),
+    }
 }
 
 /// The longest time that a health check needs for its verdict, plus one check as a margin.

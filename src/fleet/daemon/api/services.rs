@@ -204,8 +204,9 @@ impl Api {
             let (txns, report) = submit::submit(cluster.catalog(), read_at, submission, &sealed)?;
             Ok((if options.dry_run { Vec::new() } else { txns }, report))
         };
-        let scope =
+        let mut scope =
             Scope::of(&DEFINITIONS).with_units(stack.services.keys().map(|name| format!("{name}.service")));
+        scope.places.push(Place::Under(format!("{PREFIX}replicas/{name}")));
         let mut report = self.apply(scope, decide).await?;
         if sealed.values().any(|it| it.id.is_some()) && !self.vault().encrypts().map_err(unavailable)? {
             report.warnings.push(UNENCRYPTED.to_owned());

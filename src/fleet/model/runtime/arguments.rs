@@ -99,7 +99,9 @@ impl Launch<'_> {
     fn hosts_entry(&self, options: &[String]) -> Vec<String> {
         let value = |prefix: &str| options.iter().rev().find_map(|option| option.strip_prefix(prefix));
         let Some(address) = self.address.filter(|_| value("--uts=").is_none()) else { return Vec::new() };
-        let name = container_name(self.unit).replace(['.', '_'], "-");
+        let Instance { service, slot, stateful, .. } = self.instance;
+        let name = if *stateful { format!("{service}-{slot}") } else { container_name(self.unit) };
+        let name = name.replace(['.', '_'], "-");
         let name = value("--hostname=")
             .unwrap_or(name[name.len().saturating_sub(MAX_HOSTNAME_BYTES)..].trim_matches('-'));
         vec![format!("--hostname={name}"), format!("--add-host={name}:{address}")]

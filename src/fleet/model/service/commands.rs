@@ -129,13 +129,15 @@ pub fn down(catalog: &Catalog, name: &Name, fate: Volumes) -> Outcome {
         catalog.services.values().any(|it| it.stack == *name) || !catalog.services.contains_key(name);
     let is_removed =
         |service: &Name| *name == *if is_stack { &catalog.services[service].stack } else { service };
-    let (mut txns, mut report) = (Vec::new(), Report::default());
+    let stack = if is_stack { name } else { &catalog.services[name].stack };
+    let services = catalog.services.iter().filter(|(_, it)| it.stack == *stack);
+    let specs: Vec<_> = services.filter_map(|(service, _)| Some(&catalog.target(service)?.spec)).collect();
+    let (mut txns, mut report) = (volumes::update_ownership(catalog, stack, &specs), Report::default());
     for (service, record) in catalog.services.iter().filter(|(service, _)| is_removed(service)) {
         let removing = ServiceRecord { removing: true, ..record.record.clone() };
         txns.extend((!record.removing).then(|| write_service(catalog, service, removing, None)));
         report.changes.push(Change::new(service, "remove", &[]));
     }
-    let stack = if is_stack { name } else { &catalog.services[name].stack };
     let own = catalog.volumes.iter().filter(|(id, volume)| {
         volume.stack.as_ref() == Some(stack) && (is_stack || volumes::users(catalog, id).any(is_removed))
     });
@@ -147,8 +149,8 @@ pub fn down(catalog: &Catalog, name: &Name, fate: Volumes) -> Outcome {
         ));
     }
     // The location of a host directory or an external volume is kept with its data.
-    for (id, volume) in own.into_iter().filter(|(_, it)| fate == Volumes::Delete && it.owned && !it.deleting)
-    {
+    let is_deletable = |it: &VolumeRecord| it.owned && volumes::is_owned(it, &specs) && !it.deleting;
+    for (id, volume) in own.into_iter().filter(|(_, it)| fate == Volumes::Delete && is_deletable(it)) {
         match volumes::users(catalog, id).find(|user| !is_removed(user)) {
             Some(user) => report.warnings.push(format!("the volume {id} is kept, because {user} uses it")),
             None => {

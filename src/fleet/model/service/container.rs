@@ -120,8 +120,8 @@ pub enum MountSource {
         path: String,
         /// Creates a directory if the path does not exist.
         create: bool,
-        /// A path in [`Confidential::files`] whose content is copied into the directory, at its creation
-        /// and whenever that content changes.
+        /// A path in [`Confidential::files`] whose content is copied into the directory; see
+        /// [`crate::runtime::seed`].
         #[serde(default, skip_serializing_if = "is_default")]
         seed: Option<String>,
     },
@@ -225,6 +225,10 @@ pub struct Instance {
     /// Whether the container runs to completion.
     #[serde(default, skip_serializing_if = "is_default")]
     pub job: bool,
+    /// Whether the default host name has the slot instead of the instance number. Some programs keep their data
+    /// under that name, so it must not change for the units of earlier releases either.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stateful: bool,
     /// The container, with the resolved image reference.
     #[serde(flatten)]
     pub container: Container,

@@ -233,7 +233,7 @@ pub enum Phase {
     Starting,
     /// It has been healthy for the monitoring period.
     Running,
-    /// It is a job that has succeeded.
+    /// It has exited with status 0, and does not run again.
     Completed,
     /// It is deleted once its machine confirms the stop.
     Stopping,

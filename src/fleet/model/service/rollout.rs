@@ -6,7 +6,7 @@ mod progress;
 mod replacement;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, Stored};
 use super::name::Name;
@@ -60,7 +60,9 @@ impl<'p, 'a> Rollout<'p, 'a> {
 
     pub fn plan(mut self) -> Step {
         self.reap();
-        if self.record.removing {
+        if self.record.removing && self.has_stopping_dependent() {
+            self.context.inputs.is_polling.set(true);
+        } else if self.record.removing {
             self.live().into_iter().for_each(|number| self.stop(number, "the service is being removed"));
         } else if !self.deploy_changed_secrets() {
             self.detect_failure();
@@ -74,6 +76,28 @@ impl<'p, 'a> Rollout<'p, 'a> {
         }
         self.prune_history();
         self.finish()
+    }
+
+    /// Whether a service that depends on this one is being removed too, and may still be saving its state.
+    fn has_stopping_dependent(&self) -> bool {
+        let is_alive = |it: &Replica| self.context.cluster.machines().contains_key(&it.machine);
+        // Rollbacks of single services can create a cycle.
+        let own = self.dependencies(self.name);
+        let mut others = self.catalog.services.iter().filter(|(name, it)| it.removing && !own.contains(name));
+        others.any(|(name, _)| {
+            self.catalog.replicas_of(name).any(|(_, it)| is_alive(it))
+                && self.dependencies(name).contains(self.name)
+        })
+    }
+
+    /// The direct and indirect dependencies of a service.
+    fn dependencies(&self, name: &'a Name) -> BTreeSet<&'a Name> {
+        let (mut found, mut queue) = (BTreeSet::new(), vec![name]);
+        while let Some(name) = queue.pop() {
+            let direct = self.catalog.target(name).into_iter().flat_map(|it| it.spec.depends_on.keys());
+            queue.extend(direct.filter(|it| found.insert(*it)));
+        }
+        found
     }
 
     fn version(&self, number: u32) -> &'a Version {

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::Catalog;
 use super::commands::write_service;
-use super::container::{Confidential, PullPolicy};
+use super::container::{Confidential, PullPolicy, RestartCondition};
 use super::name::Name;
 use super::ports::Ports;
-use super::records::{CatalogKey, Cause, SecretId, ServiceRecord, Version};
+use super::records::{CatalogKey, Cause, Phase, SecretId, ServiceRecord, Version};
 use super::route::MAX_ROUTES;
 use super::spec::{Definition, Spec, Stack, Workload};
 use super::{difference, template, volumes};
@@ -197,6 +197,8 @@ pub fn submit(
     let Submission { stack, options } = submission;
     let mut report = Report::default();
     let (mut txns, removed) = orphans(catalog, submission, &mut report)?;
+    let specs: Vec<&Spec> = stack.services.values().map(|it| &it.spec).collect();
+    txns.extend(volumes::update_ownership(catalog, &stack.name, &specs));
     let mut ports = Ports::of(catalog, stack, &removed);
     for name in dependency_order(stack)? {
         let conflict = |reason: String| ApiError::new(409, format!("service {name}: {reason}"));
@@ -263,6 +265,11 @@ fn update(
         Some(target) => {
             let changed = difference::fields((target, &sealed.before), (version, &definition.confidential));
             effects.extend(reason_to_deploy(&record, target, version, &changed, options));
+            if (effects.is_empty() || version.cause == Cause::Pull)
+                && has_exited_worker(catalog, name, &record, &version.spec)
+            {
+                (effects, version.cause) = (vec!["start again".to_owned()], Cause::Up);
+            }
         }
     }
     let is_new_version = !effects.is_empty();
@@ -285,6 +292,14 @@ fn update(
     }
     let summary = if effects.is_empty() { "unchanged".to_owned() } else { effects.join(", ") };
     Ok((is_changed.then_some(txn), Change::new(name, summary, &versions)))
+}
+
+/// Whether a container has exited that is not declared to run only once. Docker Compose starts it again too.
+fn has_exited_worker(catalog: &Catalog, name: &Name, record: &ServiceRecord, spec: &Spec) -> bool {
+    matches!(&spec.workload, Workload::Container(it) if it.restart.condition != RestartCondition::Never)
+        && !spec.job
+        && !record.is_deploying()
+        && catalog.replicas_of(name).any(|(_, it)| it.phase == Phase::Completed)
 }
 
 /// Also sets the version's cause, and its image if the tag is not resolved again.

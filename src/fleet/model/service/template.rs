@@ -70,6 +70,7 @@ fn instance(stack: &Name, service: &Name, version: &Version, slot: u32) -> Insta
         service: service.clone(),
         slot,
         job: *job,
+        stateful: !version.spec.volumes.is_empty(),
         container,
         network: network.clone(),
     }

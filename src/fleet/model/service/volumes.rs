@@ -10,9 +10,10 @@ use proa_base::ids::MachineId;
 
 use super::catalog::{Catalog, Stored};
 use super::name::Name;
-use super::records::{Phase, VolumeRecord};
+use super::records::{CatalogKey, Phase, VolumeRecord};
 use super::spec::{Constraint, Spec, Volume};
 use crate::cluster::Cluster;
+use crate::txn::{Txn, json, put, unchanged};
 use crate::unit_name::UnitName;
 
 /// The ID of a stack's volume in the registry.
@@ -56,6 +57,26 @@ pub(super) fn users<'a>(catalog: &'a Catalog, volume: &'a str) -> impl Iterator<
         })
     });
     using.map(|(name, _)| name)
+}
+
+/// Whether a volume belongs to its stack, which consists of `specs`. A named one can become external at any time.
+pub(super) fn is_owned(record: &VolumeRecord, specs: &[&Spec]) -> bool {
+    let named = specs.iter().flat_map(|it| &it.volumes).filter(|it| !it.source.starts_with('/'));
+    named.filter(|it| it.source == record.source).map(|it| it.owned).min().unwrap_or(record.owned)
+}
+
+/// Records [`is_owned`] for a stack's volumes, so that it outlasts the services.
+pub(super) fn update_ownership(catalog: &Catalog, stack: &Name, specs: &[&Spec]) -> Vec<Txn> {
+    let own = catalog.volumes.iter().filter(|(_, it)| it.stack.as_ref() == Some(stack) && !it.deleting);
+    let txns = own.filter(|(_, it)| it.owned != is_owned(it, specs)).map(|(id, volume)| {
+        let key = CatalogKey::Volume(id.clone()).into();
+        let record = VolumeRecord { owned: !volume.owned, ..volume.record.clone() };
+        Txn {
+            guards: vec![unchanged(&key, Some(volume.revision))],
+            ops: vec![put(&key, json(&record), None)],
+        }
+    });
+    txns.collect()
 }
 
 /// Volumes that must be on one machine, because services connect them.

@@ -2,9 +2,11 @@
 
 use super::Rollout;
 use crate::registry::{DesiredState, Key, Millis, StateRecord};
+use crate::service::container::PullPolicy;
 use crate::service::memory::Timers;
 use crate::service::observation::Health;
 use crate::service::records::{CatalogKey, Cause, Phase, Replica, Version, unit_name};
+use crate::service::spec::Workload;
 use crate::service::{template, volumes};
 use crate::txn::Guard;
 
@@ -68,11 +70,21 @@ impl Rollout<'_, '_> {
                 None => "failed",
             },
             Health::Pulling if lasted(timers.stage_since, PULL_TIMEOUT_MS) => "timed out pulling its image",
+            Health::Exited if self.has_fallen_back(number) => "could not pull its image",
             _ if replica.phase == Phase::Preparing => return None,
             health if is_update && (restarts > 0 || health == Health::Restarting) => "crashed",
             health if restarts >= CRASH_LOOP_RESTARTS && !health.is_ready() => "keeps crashing",
             Health::Exited if replica.must_run && (is_new || is_update) => "exited",
             Health::Stopped if is_new || lasted(timers.health_since, STOPPED_MS) => "stopped",
+            // It may be converting its data, which the previous version could not read halfway.
+            Health::Unhealthy
+                if is_new
+                    && is_update
+                    && volumes::writes(spec)
+                    && !lasted(timers.stage_since, spec.update.timeout_ms) =>
+            {
+                return None;
+            }
             Health::Unhealthy if is_new || is_update || lasted(timers.health_since, UNHEALTHY_MS) => {
                 "failed its health check"
             }
@@ -86,19 +98,56 @@ impl Rollout<'_, '_> {
         Some(text.to_owned())
     }
 
-    /// Moves each replica that is not ready yet to its next phase, or abandons it.
+    /// Whether a tag that a registry has resolved before now stands for a machine's own image, of unknown age.
+    fn has_fallen_back(&self, number: u32) -> bool {
+        let Some((pulled, stable)) = self.observe(number).pulled().zip(self.record.stable) else {
+            return false;
+        };
+        let [new, old] = [self.replicas[&number].version, stable].map(|it| self.version(it));
+        let is_tag_of = |it: &Version| {
+            template::image(&it.spec)
+                .is_some_and(|(tag, policy)| tag == pulled && policy != PullPolicy::Never)
+        };
+        new.image.is_none() && is_tag_of(new) && is_tag_of(old) && old.image.as_deref() != Some(pulled)
+    }
+
+    /// Whether a job is in the middle of a run. Only `scale`, `down` and `destroy` interrupt that.
+    pub(super) fn is_working(&self, number: u32) -> bool {
+        let replica = self.replicas[&number];
+        replica.phase == Phase::Starting
+            && self.version(replica.version).spec.job
+            && self.observe(number).state.is_some_and(|it| matches!(it.sub.as_str(), "start" | "running"))
+            && self.fault(number).is_none()
+    }
+
+    /// Whether a container has exited with status 0 and is not restarted. It must not run again after a reboot.
+    fn has_finished(&self, number: u32) -> bool {
+        matches!(self.version(self.replicas[&number].version).spec.workload, Workload::Container(_))
+            && self.observe(number).health == Health::Exited
+            && self.fault(number).is_none()
+    }
+
+    /// Moves each replica to its next phase, or abandons it.
     pub(super) fn advance(&mut self) {
         for number in self.live() {
             let replica = self.replicas[&number];
-            if replica.phase >= Phase::Running || self.writes.is_full() {
+            if replica.phase == Phase::Running && self.has_finished(number) && !self.writes.is_full() {
+                self.set_phase(number, Phase::Completed);
+                self.log(format!("{} has finished", unit_name(self.name, number)));
+            }
+            if replica.phase >= Phase::Running || self.writes.is_full() || self.is_working(number) {
                 continue;
             }
             let is_expendable = || replica.phase == Phase::Preparing || self.predecessor(number).is_some();
             let is_superseded =
                 ![Some(self.record.target), self.record.stable].contains(&Some(replica.version));
+            let has_exited =
+                replica.phase == Phase::Starting && self.observe(number).health == Health::Exited;
             if is_superseded && is_expendable() {
                 self.stop(number, "its version is no longer wanted");
-            } else if let Some(reason) = self.displacement(&replica).filter(|_| is_expendable()) {
+            } else if let Some(reason) =
+                self.displacement(&replica).filter(|_| is_expendable() && !has_exited)
+            {
                 self.stop(number, reason);
             } else if let Some(fault) = self.fault(number) {
                 self.handle_failed_start(number, &fault);
@@ -137,7 +186,10 @@ impl Rollout<'_, '_> {
             if let Some(old) =
                 self.predecessor(number).filter(|old| self.replicas[old].phase != Phase::Completed)
             {
-                return self.stop(old, &format!("{} replaces it", unit_name(self.name, number)));
+                if !self.is_working(old) {
+                    self.stop(old, &format!("{} replaces it", unit_name(self.name, number)));
+                }
+                return;
             }
             if self.is_obstructed(number) {
                 self.context.inputs.is_polling.set(true);
@@ -202,7 +254,8 @@ impl Rollout<'_, '_> {
             if let Some(old) = self.predecessor(number) {
                 self.stop(old, &format!("{unit} replaces it"));
             }
-            self.set_phase(number, if is_job { Phase::Completed } else { Phase::Running });
+            let is_complete = is_job || self.has_finished(number);
+            self.set_phase(number, if is_complete { Phase::Completed } else { Phase::Running });
             if self.record.stable.is_some() {
                 self.context.memory.replaced_at.insert(self.name.clone(), self.context.now);
             }

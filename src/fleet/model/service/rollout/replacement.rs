@@ -206,7 +206,7 @@ impl Rollout<'_, '_> {
                 self.record.waiting = Some(Waiting::Placement(reason));
             }
         }
-        if replica.phase < Phase::Running && self.predecessor(number).is_some() {
+        if (replica.phase < Phase::Running && self.predecessor(number).is_some()) || self.is_working(number) {
             return None;
         }
         if displacement.is_some() {

@@ -1,5 +1,6 @@
 //! The service planner, with the real engine and agent planners and a simulated systemd.
 
+mod completion;
 mod disruption;
 mod exhaustive;
 mod scenarios;

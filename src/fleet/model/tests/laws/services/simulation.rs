@@ -48,7 +48,7 @@ pub struct Simulation {
     pub machines: BTreeMap<u128, BTreeMap<UnitName, Process>>,
     /// The machines on which every container crashes.
     pub faulty: Vec<u128>,
-    /// The digest that tags resolve to.
+    /// The digest that tags resolve to; 0 if the registry is down.
     pub digest: u32,
     pub term: Revision,
     pub engine: engine::Memory,
@@ -210,7 +210,10 @@ impl Simulation {
                     agent::report(&process.have, desired.get(&unit), "loaded", &active, Millis(0), None)?;
                 state.detail.restarts = process.restarts;
                 if process.command == "pull" {
-                    state.detail.status = format!("pulled {}@{}", process.image, self.digest);
+                    state.detail.status =
+                        format!("pulled {}@{}", process.image, self.digest).replace("@0", "");
+                } else if process.image.starts_with("unhealthy") {
+                    state.detail.status = "unhealthy".to_owned();
                 }
                 Some(state)
             });
@@ -238,7 +241,7 @@ impl Simulation {
             _ if process.have.sub == "stop" => process.set(ActiveState::Inactive, "dead"),
             (_, "missing") => process.set(ActiveState::Failed, "failed"),
             ("pull" | "remove-volume", _) | (_, "exits") => process.set(ActiveState::Active, "exited"),
-            (_, "hangs") => {}
+            (_, "hangs" | "unhealthy") => {}
             (_, image) if image == "crashes" || self.faulty.contains(&number) => {
                 process.restarts = 5;
                 process.set(ActiveState::Activating, "auto-restart");
