@@ -12,7 +12,6 @@ use std::{
 };
 
 use proa_base::usage::Usage;
-
 use proa_test_support::etcd::proa;
 
 /// Runs `program` by its name, in an environment of its own.

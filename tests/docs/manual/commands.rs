@@ -5,8 +5,6 @@ use std::{
     process::{Command as Process, Stdio},
 };
 
-/// The binary under test.
-
 /// Programs of others that the manual calls, on a machine or on the computer that builds.
 const OTHERS: &[&str] = &[
     "apt",
