@@ -16,7 +16,10 @@ for id in $(docker ps -aq); do
     docker inspect -f 'container {{.Name}} {{.State.Status}} {{.HostConfig.AutoRemove}}' $id
 done | grep -v 'exited false$\|created false$'
 ps -o comm,pid | sed -n 's/^conmon /process conmon /p'
-grep -o '/var/lib/containers/storage/overlay/[^ ]*/merged' /proc/mounts | sed 's/^/mount /'
+grep -o '/var/lib/containers/storage/overlay/[^ ]*/merged' /proc/mounts | while read -r path; do
+    records=$(cat /var/lib/containers/storage/overlay-containers/*containers.json)
+    echo "mount $path of" $(echo "$records" | jq -r --arg path $path '.[] | select(.layer | inside($path)).names[]')
+done
 "#;
 
 /// Makes room for the next folder.
