@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 
 # Minutes of processor time, measured on a server with two cores. They hold until a part has
 # shown its own speed.
-declare -A core_minutes=([RocksDB]=14 [programs]=18 [image]=1 [boot]=2)
+declare -A core_minutes=([RocksDB]=11 [programs]=26 [image]=2 [boot]=6)
 # What is there when a part is done, whatever it was made of.
 declare -A results=(
     [RocksDB]="$cache_root/rocksdb-*/librocksdb.a"
@@ -37,7 +37,7 @@ plan() {
     done
     [ -n "$lines" ] || return 0
     all=$((all + core_minutes[boot]))
-    echo "== the first run takes about $(minutes $((all * 60 / cores))) on $cores cores, later runs about a minute"
+    echo "== the first run takes about $(minutes $((all * 60 / cores))) on $cores cores, later runs only boot"
     echo "$lines   boot: $(minutes $((core_minutes[boot] * 60 / cores)))"
 }
 
