@@ -153,6 +153,11 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
+        if let Some(said) = self.said.lock().ok().filter(|_| thread::panicking()) {
+            let lines: Vec<&str> = said.lines().filter(|line| !line.trim().is_empty()).collect();
+            println!("console of QEMU {} (exit status: {:?}):", self.qemu.id(), self.qemu.try_wait());
+            lines[lines.len().saturating_sub(15)..].iter().for_each(|line| println!("  {line:.200}"));
+        }
         let _ = self.qemu.kill();
         let _ = self.qemu.wait();
     }

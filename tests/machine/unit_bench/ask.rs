@@ -5,6 +5,9 @@ use crate::unit_folder::Folder;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use proa_test_support::omahad::http;
 use std::fs;
+use std::time::{Duration, Instant};
+
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What begins a line of a script's output in the journal, and ends the output.
 const MARK: &str = "> ";
@@ -84,7 +87,11 @@ impl Bench {
         if let Err(why) = self.fleetctl(&words) {
             self.left.push(format!("fleetctl destroy: {why}"));
         }
-        let left = self.ask(LOOK_FOR_LEFT);
+        // conmon removes a container after its unit has stopped.
+        let (deadline, mut left) = (Instant::now() + REMOVAL_TIMEOUT, self.ask(LOOK_FOR_LEFT));
+        while !left.is_empty() && Instant::now() < deadline {
+            left = self.ask(LOOK_FOR_LEFT);
+        }
         for line in &left {
             println!("  left     {line}");
         }
