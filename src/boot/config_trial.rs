@@ -10,8 +10,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use proa_admin_model::config::{File, FileType, Plan, TrialState};
 use proa_base::file;
+use proa_config::change::{File, FileType, Plan, TrialState};
 use serde::{Deserialize, Serialize};
 
 use crate::boot_partition;

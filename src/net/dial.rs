@@ -2,7 +2,7 @@
 
 use std::io;
 
-use proa_etcd_api::url::Url;
+use proa_base::url::Url;
 
 use crate::Socket;
 use crate::tls::{ClientTls, Stream};

@@ -8,13 +8,19 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use proa_etcd_api::url::Address;
-use socket2::SockRef;
+use proa_base::url::Address;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use crate::host;
+
+/// TCP keep-alive: a peer that vanished during a watch or a long request is dropped after 60 s + 6 × 10 s.
+pub(crate) const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(6);
 
 /// A connection over the network or to a unix socket.
 #[derive(Debug)]
@@ -32,7 +38,11 @@ impl Socket {
     /// What the system says.
     pub async fn connect(address: &Address) -> io::Result<Self> {
         Ok(match address {
-            Address::Tcp(there) => host::connect(&there.host, there.port).await?.into(),
+            Address::Tcp(there) => {
+                let stream = host::connect(&there.host, there.port).await?;
+                SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE)?;
+                stream.into()
+            }
             Address::Unix(path) => Self::Unix(UnixStream::connect(path).await?),
         })
     }

@@ -12,18 +12,19 @@ use std::{
 #[rustfmt::skip]
 const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/base",         "proa-base",         Kind::Base, &[]),
-    ("src/etcd/api",     "proa-etcd-api",     Kind::Pure, &[]),
+    ("src/etcd/api",     "proa-etcd-api",     Kind::Pure, &["proa-base"]),
     ("src/etcd/store",   "proa-etcd-store",   Kind::Pure, &["proa-base", "proa-etcd-api"]),
     ("src/etcd/replica", "proa-etcd-replica", Kind::Pure, &["proa-base"]),
     ("src/fleet/model",  "proa-fleet-model",  Kind::Pure, &["proa-base"]),
     ("src/update/model", "proa-update-model", Kind::Pure, &["proa-base"]),
     ("src/docker/model", "proa-docker-model", Kind::Pure, &["proa-base"]),
     ("src/compose",      "proa-compose",      Kind::Pure, &["proa-base", "proa-fleet-model"]),
-    ("src/provision/model", "proa-provision-model", Kind::Pure, &["proa-admin-model", "proa-base", "proa-compose", "proa-fleet-model", "proa-key"]),
+    ("src/provision/model", "proa-provision-model", Kind::Pure, &["proa-config", "proa-base", "proa-compose", "proa-fleet-model", "proa-key"]),
     ("src/key",          "proa-key",          Kind::Pure, &[]),
-    ("src/net",          "proa-net",          Kind::Io,   &["proa-base", "proa-etcd-api", "proa-key"]),
+    ("src/config",       "proa-config",       Kind::Pure, &["proa-base", "proa-key"]),
+    ("src/net",          "proa-net",          Kind::Io,   &["proa-base", "proa-key"]),
     ("src/etcd/member",  "proa-etcd-member",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
-    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net", "proa-update-model"]),
+    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
     ("src/etcd/client",  "proa-etcd-client",  Kind::Io,   &["proa-etcd-api", "proa-key", "proa-net"]),
     ("src/fleet/daemon", "proa-fleet-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-net", "proa-metrics"]),
     ("src/network/model",  "proa-network-model",  Kind::Pure, &["proa-fleet-model"]),
@@ -33,10 +34,10 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-update-model", "proa-net", "proa-metrics"]),
     ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
     ("src/fleet/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon"]),
-    ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-admin-model"]),
-    ("src/provision/agent", "proa-provision-agent", Kind::Io, &["proa-admin-model", "proa-base", "proa-boot", "proa-key", "proa-provision-model"]),
+    ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-config"]),
+    ("src/provision/agent", "proa-provision-agent", Kind::Io, &["proa-config", "proa-base", "proa-boot", "proa-key", "proa-provision-model"]),
     ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
-    ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key"]),
+    ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key", "proa-config"]),
     ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-etcd-api", "proa-etcd-store", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net"]),
     ("src/admin/daemon", "proa-admin-daemon",  Kind::Io,   &["proa-admin-client", "proa-admin-model", "proa-base", "proa-provision-agent", "proa-boot", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-metrics", "proa-net", "proa-network-daemon", "proa-network-model", "proa-update-engine", "proa-update-model", "proa-update-server"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
@@ -136,6 +137,23 @@ fn crates_import_only_what_the_design_allows() {
                 assert!(!imports.contains(*banned), "{name} is pure and must not import {banned}");
             }
             assert!(Path::new(dir).join("clippy.toml").exists(), "{dir}/clippy.toml is missing");
+        }
+    }
+}
+
+/// The directories of `src`, lowest first.
+const LAYERS: &str =
+    "base key metrics config net etcd docker volume fleet network compose update boot provision admin";
+
+#[test]
+fn no_import_runs_upwards_between_directories() {
+    let layer = |dir: &str| {
+        let top = dir.strip_prefix("src/")?.split('/').next()?;
+        Some(LAYERS.split(' ').position(|it| it == top).expect(dir))
+    };
+    for (dir, name, _, allowed) in EDGES.iter().filter(|(dir, ..)| layer(dir).is_some()) {
+        for (other, import, ..) in EDGES.iter().filter(|(_, name, ..)| allowed.contains(name)) {
+            assert!(layer(other).is_some() && layer(other) <= layer(dir), "{name} must not import {import}");
         }
     }
 }

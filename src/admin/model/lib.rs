@@ -1,7 +1,6 @@
 //! The machine API's messages, and the decisions of `proad` and `proactl`.
 
 pub mod backup;
-pub mod config;
 pub mod context;
 pub mod doctor;
 pub mod inventory;
@@ -9,7 +8,6 @@ pub mod keys;
 pub mod logs;
 pub mod quorum;
 pub mod recovery;
-pub mod redact;
 pub mod route;
 pub mod snapshot;
 pub mod status;
@@ -17,6 +15,7 @@ pub mod task;
 pub mod view;
 pub mod volumes;
 
+pub use proa_config::{change as config, redact};
 pub use proa_fleet_model::api::MACHINE_API_PORT as PORT;
 
 /// The API's local socket, for root only.

@@ -26,7 +26,7 @@ pub mod descriptor;
 pub mod errors;
 pub mod json;
 pub mod routes;
-pub mod url;
+pub use proa_base::url;
 pub mod v2;
 
 pub use errors::EtcdError;

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use proa_base::reboot_lock::{Intent, holder_key, intent_key};
 use proa_etcd_api::etcdserverpb::RangeRequest;
 use proa_etcd_client::prefix_range;
 use proa_etcd_member::log_dir;
 use proa_etcd_member::node::{Node, NodeError, ReplacementPolicy, write_durably};
 use proa_etcd_replica::founding::{Cluster, Machines, Promise};
-use proa_update_model::reboot::lease::{Intent, holder_key, intent_key};
 use tokio::sync::watch;
 
 use crate::config::Config;

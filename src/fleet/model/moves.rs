@@ -20,7 +20,6 @@ use crate::world::{Search, World};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     /// Their current machine.
-    #[serde(with = "crate::registry::id_text")]
     pub from: MachineId,
     /// A unit, followed by those that require it with `MachineOf=`.
     pub units: Vec<UnitName>,

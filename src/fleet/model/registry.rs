@@ -304,7 +304,6 @@ pub struct Detail {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderRecord {
     /// The machine it runs on.
-    #[serde(with = "id_text")]
     pub machine: MachineId,
     /// Its version.
     #[serde(default)]
@@ -315,20 +314,6 @@ pub struct LeaderRecord {
     /// Whether it publishes [`PendingRecord`]s.
     #[serde(default)]
     pub pending: bool,
-}
-
-/// [`MachineId`] in JSON: its 32 digits.
-pub(crate) mod id_text {
-    use proa_base::ids::MachineId;
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    pub fn serialize<S: Serializer>(id: &MachineId, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(id)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<MachineId, D::Error> {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
-    }
 }
 
 /// A key of the registry. Its `Display` is the key's text.

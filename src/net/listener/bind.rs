@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use proa_etcd_api::url::{self, Address, HostPort, Url};
-use socket2::{Domain, SockAddr, SockFilter, SockRef, TcpKeepalive, Type};
+use proa_base::url::{self, Address, HostPort, Url};
+use socket2::{Domain, SockAddr, SockFilter, SockRef, Type};
 use tokio::net::{TcpListener, UnixListener};
 
 use crate::Socket;
@@ -21,11 +21,6 @@ const BACKLOG: i32 = 4096;
 /// How long a folder that another process has locked is waited for.
 const LOCK_TRIES: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// TCP keep-alive: a client that vanished during a watch is dropped after 60 s + 6 × 10 s.
-const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(60))
-    .with_interval(Duration::from_secs(10))
-    .with_retries(6);
 
 /// Drops TCP packets that have SYN and not ACK. Source: the kernel's
 /// `Documentation/networking/filter.rst`; a listener's filter sees packets from TCP's header on.
@@ -189,7 +184,7 @@ impl Listener {
     /// Enables TCP keep-alive, which accepted connections inherit.
     pub(super) fn keep_connections_alive(&self) {
         if let Kind::Tcp(listener) = &self.kind
-            && let Err(error) = SockRef::from(listener).set_tcp_keepalive(&KEEP_ALIVE)
+            && let Err(error) = SockRef::from(listener).set_tcp_keepalive(&crate::socket::KEEP_ALIVE)
         {
             tracing::debug!("cannot enable TCP keep-alive: {error}");
         }

@@ -8,7 +8,7 @@ use hyper::{
     body::{Bytes, Incoming},
     client::conn::http1,
 };
-use proa_etcd_api::url::{self, Url};
+use proa_base::url::{self, Url};
 
 use super::{Line, Proxies};
 use crate::tls::{ClientTls, TlsError, TlsFiles};

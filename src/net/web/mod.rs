@@ -11,7 +11,7 @@ use http::{HeaderValue, Request, Response, Uri, header};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use proa_etcd_api::url::{Address, HostPort, Url};
+use proa_base::url::{Address, HostPort, Url};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use proxy::Proxy;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use http::{HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use proa_base::dns::is_localhost;
-use proa_etcd_api::url::{HostPort, Url};
+use proa_base::url::{HostPort, Url};
 
 /// A proxy that cannot be used. It is not gone around: whoever names one may have a reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! URLs of servers that speak HTTP.
 
 use http::Uri;
-use proa_etcd_api::url::{self, Address, HostPort, Url};
+use proa_base::url::{self, Address, HostPort, Url};
 
 /// What a URL leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]

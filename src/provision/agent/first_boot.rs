@@ -7,10 +7,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use proa_admin_model::{config::File, redact::redact};
 use proa_base::{cmdline::last, machine::key_file, settings::Program};
 use proa_boot::provisioning::{APPLIED, PENDING, Source, detect, is_enabled};
 use proa_boot::reconfigure;
+use proa_config::{change::File, redact::redact};
 use proa_provision_model::{Config, Loaded};
 use serde::{Deserialize, Serialize};
 

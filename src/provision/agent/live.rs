@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use proa_admin_model::config::{Change, MAX_FILES_BYTES, UserData};
 use proa_base::settings::Program;
+use proa_config::change::{Change, MAX_FILES_BYTES, UserData};
 use proa_provision_model::{Config, Content, Disk, Filesystem, Loaded, Storage};
 
 use crate::record::{Record, is_pending};

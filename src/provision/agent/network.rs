@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use proa_admin_model::config::words;
 use proa_base::cmdline::{Word, last};
 use proa_base::{machine::outward_address, net, nic};
 use proa_boot::reconfigure::{self, NETWORK_UNITS};
+use proa_config::change::words;
 use proa_provision_model::{Addresses, Config, has_variables};
 
 use crate::system::{About, read_text, run, scratch, systemctl, wait_for};

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use proa_admin_model::redact::redact;
 use proa_base::cmdline::{self, Word};
 use proa_boot::console;
+use proa_config::redact::redact;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::Result;

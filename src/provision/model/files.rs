@@ -3,7 +3,7 @@
 use crate::{Content, Entry, Kind, Result, builder::Builder, reader::Field, units};
 
 /// The limit for all inline contents after decompression.
-pub const MAX_CONTENT_BYTES: usize = proa_admin_model::config::MAX_FILES_BYTES;
+pub const MAX_CONTENT_BYTES: usize = proa_config::change::MAX_FILES_BYTES;
 
 /// Directories of other systems, and Proa's equivalents.
 const MOVED: [(&str, &str); 4] = [

@@ -1,6 +1,6 @@
 //! Kernel parameters and the cluster key, validated as `proactl config set` validates them.
 
-use proa_admin_model::config::Change;
+use proa_config::change::Change;
 use proa_key::Keys;
 
 use crate::{Addresses, Result, SecretBytes, builder::Builder, reader::Field};

@@ -1,9 +1,8 @@
 //! The container of a replica, and the interface between fleetd and `fleet-container`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use base64::{Engine, prelude::BASE64_STANDARD};
+pub use proa_base::secret::SecretBytes;
 use serde::{Deserialize, Serialize};
 
 use super::{is_default, name::Name, network::Network};
@@ -186,31 +185,6 @@ pub struct ShippedFile {
     pub content: Option<SecretBytes>,
     /// The owner and mode in the container.
     pub permissions: Permissions,
-}
-
-/// Bytes that are base64 in JSON and hidden in debug output.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct SecretBytes(pub Vec<u8>);
-
-impl TryFrom<String> for SecretBytes {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        BASE64_STANDARD.decode(text).map(Self).map_err(|_| "expected base64")
-    }
-}
-
-impl From<SecretBytes> for String {
-    fn from(bytes: SecretBytes) -> Self {
-        BASE64_STANDARD.encode(bytes.0)
-    }
-}
-
-impl fmt::Debug for SecretBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "({} bytes)", self.0.len())
-    }
 }
 
 /// The public input of `fleet-container run`, which reads it from the replica's unit file.

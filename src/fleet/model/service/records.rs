@@ -22,7 +22,7 @@ use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
 use super::{certificates::Certificate, is_default, name::Name, network::Network, spec::Spec};
-use crate::registry::{Key, id_text};
+use crate::registry::Key;
 use crate::unit_name::UnitName;
 
 /// The random ID of an encrypted value. A value never changes.
@@ -211,7 +211,6 @@ pub struct Replica {
     /// Its position, which it shares with the replica that it replaces.
     pub slot: u32,
     /// Its machine.
-    #[serde(with = "id_text")]
     pub machine: MachineId,
     /// Its progress.
     pub phase: Phase,
@@ -256,7 +255,6 @@ pub fn replica_key(unit: &UnitName) -> Option<(Name, u32)> {
 #[serde(rename_all = "camelCase")]
 pub struct VolumeRecord {
     /// The machine that has the data.
-    #[serde(with = "id_text")]
     pub machine: MachineId,
     /// The stack that first used it; `None` for the pin of a plain unit.
     pub stack: Option<Name>,

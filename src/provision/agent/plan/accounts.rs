@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use proa_admin_model::config::{File, FileType};
+use proa_config::change::{File, FileType};
 use proa_provision_model::{Config, Group, User};
 
 use super::tree::Tree;

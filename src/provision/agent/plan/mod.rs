@@ -10,8 +10,8 @@ mod units;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use proa_admin_model::config::{File, FileType, check_path};
 use proa_boot::config_trial::{Files, write_files};
+use proa_config::change::{File, FileType, check_path};
 use proa_key::Keys;
 use proa_provision_model::{Config, Entry, Kind};
 

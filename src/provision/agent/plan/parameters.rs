@@ -1,6 +1,6 @@
 //! The kernel parameters of a configuration.
 
-use proa_admin_model::config::{Change, Current, render, words};
+use proa_config::change::{Change, Current, render, words};
 use proa_provision_model::Config;
 
 use crate::Result;

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use proa_admin_model::config::UserData;
+use proa_config::change::UserData;
 use proa_provision_model::SecretBytes;
 
 use super::*;

@@ -4,8 +4,8 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use proa_admin_model::config::{File, FileType};
 use proa_boot::config_trial::Files;
+use proa_config::change::{File, FileType};
 
 use crate::Result;
 use crate::system::{About, read_limited};

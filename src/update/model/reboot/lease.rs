@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 
+pub use proa_base::reboot_lock::{PREFIX, holder_key, intent_key};
 use serde::{Deserialize, Serialize};
 
 use super::{fleetlock, semaphore::Semaphore};
-
-/// What every key of these records starts with.
-pub const PREFIX: &str = "/proa/reboot/";
 
 /// How far a holder has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -170,16 +168,6 @@ pub fn leaving_members(me: &str, records: &BTreeMap<String, Record>) -> Vec<u64>
     let intents = others.filter_map(|(_, record)| record.intent.as_ref());
     let leaving = intents.filter(|intent| intent.phase == Phase::Rebooting);
     leaving.map(|intent| intent.member).filter(|member| *member != 0).collect()
-}
-
-/// The key of a machine's lease.
-pub fn holder_key(machine: &str) -> String {
-    format!("{PREFIX}holders/{machine}")
-}
-
-/// The key of a machine's intent.
-pub fn intent_key(machine: &str) -> String {
-    format!("{PREFIX}intents/{machine}")
 }
 
 /// The key of a suspect release. A version has no slash.

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proa_base::cmdline::{self, Word};
+use proa_base::secret::SecretBytes;
 use proa_base::settings::{Program, review};
-use proa_fleet_model::service::container::SecretBytes;
 use serde::{Deserialize, Serialize};
 
 /// The limit for the files of one change, and for those that it replaces.

@@ -1,0 +1,4 @@
+//! A machine's configuration, which `/init`, provisioning and the machine API share.
+
+pub mod change;
+pub mod redact;
