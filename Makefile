@@ -9,6 +9,7 @@
 #   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
 #   make bench-fleet       benchmark the scheduler and API with simulated machines (BENCH="--machines 1000")
 #   make bench-services    time the start and rolling update of 30 replicas (REPLICAS=N, NOMAD=binary)
+#   make bench-volumes     measure how long a volume move stops its service
 #   make bench-network     benchmark the service network and HTTPS (PROXIES=directory with caddy and traefik)
 #   make profile           profile the store's CPU time under load
 #   make image             build build/proa.img, its kernel, initrd and SBOM
@@ -48,7 +49,7 @@ export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build test-programs image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-network load profile clean
+.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build test-programs image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-volumes bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -77,7 +78,7 @@ demo-images: tools
 
 slow: setup rocksdb jemalloc
 
-differential clients units stacks updates operations provisioning screenshots bench bench-store bench-services bench-network profile: setup
+differential clients units stacks updates operations provisioning screenshots bench bench-store bench-services bench-volumes bench-network profile: setup
 
 build: rocksdb jemalloc
 	@$(with_libraries) buildroot/progress.sh programs \
@@ -196,6 +197,9 @@ bench-fleet: build
 # On one machine in namespaces, beside podman alone and optionally Nomad.
 bench-services: image
 	PROA_REPLICAS=$(or $(REPLICAS),30) PROA_NOMAD="$(abspath $(NOMAD))" $(machine_test) --ignored services_benchmark::
+
+bench-volumes: image
+	$(machine_test) --ignored volumes::load::benchmark
 
 bench-network: image
 	PROA_PROXIES="$(abspath $(PROXIES))" $(machine_test) --ignored service_network::scale:: ingress::benchmark::

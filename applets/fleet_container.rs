@@ -18,7 +18,7 @@ fn usage() -> Usage {
         command("run", "Run a replica's container, report its health, and exit with its status."),
         command("cleanup", "Remove the container and files that a replica has left behind."),
         command("pull", "Pull a service's image and report its digest."),
-        command("remove-volume", "Delete a named volume or a stack's data directory."),
+        command("remove-volume", "Move a named volume or a stack's data directory to the trash."),
         Usage::new("exec", "Serve one fleetctl exec session on the socket passed by systemd."),
     ];
     let about = "Run the containers of services. The units that fleetd generates call this command.";

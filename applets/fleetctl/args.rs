@@ -391,11 +391,13 @@ pub struct Unload {
 pub struct Version {}
 
 /// Flags without a value, of all commands.
-const SWITCHES: [&str; 21] = [
+const SWITCHES: [&str; 23] = [
     "dry-run",
     "pull",
     "force-recreate",
     "remove-orphans",
+    "new-volumes",
+    "yes",
     "volumes",
     "replicas",
     "version",

@@ -67,7 +67,8 @@ impl Remote {
         }
     }
 
-    fn endpoint(&self) -> &Endpoint {
+    /// The endpoint that has responded last.
+    pub fn endpoint(&self) -> &Endpoint {
         &self.endpoints[self.current.get()]
     }
 
@@ -233,6 +234,8 @@ impl Remote {
         // The timeout includes the upload, so each MiB of a stack's files extends it.
         let timeout = self.timeout * (1 + body.as_ref().map_or(0, |body| body.len() >> 20) as u32);
         let (first, mut index) = (self.current.get(), self.current.get());
+        // A server's error, such as a missing quorum, explains more than an unreachable machine does.
+        let mut refusal = None;
         let answer = loop {
             let result = client::send(
                 &self.endpoints[index],
@@ -251,8 +254,9 @@ impl Remote {
             };
             index = (index + 1) % self.endpoints.len();
             if !may_repeat || index == first {
-                break result?;
+                break result.or_else(|error| refusal.ok_or(error))?;
             }
+            refusal = result.ok().or(refusal);
             self.current.set(index);
         };
         self.is_open.set(self.is_open.get() || answer.headers().contains_key(OPEN));

@@ -1,11 +1,11 @@
-//! `proactl backup`, `restore`, `store` and `volume`.
+//! `proactl backup`, `restore` and `store`.
 
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::volumes::{self, Consistency};
+use proa_admin_client::volumes::export::Consistency;
 use proa_admin_client::{Result, backup, observe, recovery};
-use proa_admin_model::{inventory::find, status::reachable};
+use proa_admin_model::status::reachable;
 
 use super::consent;
 use super::output::{self, table};
@@ -45,7 +45,7 @@ struct Create {}
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "save")]
 struct Save {
-    /// also export all volumes; their services are stopped meanwhile
+    /// also export all volumes; each service is stopped while its own are copied
     #[argh(switch)]
     volumes: bool,
     /// do not stop services; files that change during the copy may be inconsistent
@@ -122,80 +122,7 @@ struct Rejoin {
     yes: bool,
 }
 
-/// Copy the volumes of services. The services are stopped during a copy.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "volume")]
-pub struct Volume {
-    #[argh(subcommand)]
-    command: VolumeCommand,
-}
-
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand)]
-enum VolumeCommand {
-    Export(Export),
-    Import(Import),
-    Move(Move),
-}
-
-/// Save a service's volumes on this computer.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "export")]
-struct Export {
-    /// do not stop services; files that change during the copy may be inconsistent
-    #[argh(switch)]
-    live: bool,
-    /// do not ask for confirmation
-    #[argh(switch, short = 'y')]
-    yes: bool,
-    /// service or volume
-    #[argh(positional)]
-    service: String,
-    /// new directory
-    #[argh(positional)]
-    directory: PathBuf,
-}
-
-/// Replace the data of volumes with an export. The current data is kept next to it.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "import")]
-struct Import {
-    /// move the volumes to this machine
-    #[argh(option, arg_name = "machine")]
-    to: Option<String>,
-    /// import only this service's volumes
-    #[argh(option, arg_name = "name")]
-    service: Option<String>,
-    /// print the plan and change nothing
-    #[argh(switch)]
-    dry_run: bool,
-    /// do not ask for confirmation
-    #[argh(switch, short = 'y')]
-    yes: bool,
-    /// directory from proactl volume export or proactl backup save
-    #[argh(positional)]
-    directory: PathBuf,
-}
-
-/// Move a service to another machine with its volumes.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "move")]
-struct Move {
-    /// the new machine
-    #[argh(option, arg_name = "machine")]
-    to: String,
-    /// print the plan and change nothing
-    #[argh(switch)]
-    dry_run: bool,
-    /// do not ask for confirmation
-    #[argh(switch, short = 'y')]
-    yes: bool,
-    /// service or volume
-    #[argh(positional)]
-    service: String,
-}
-
-fn consistency(live: bool) -> Consistency {
+pub fn consistency(live: bool) -> Consistency {
     if live { Consistency::Live } else { Consistency::Stopped }
 }
 
@@ -275,45 +202,6 @@ impl Store {
             StoreCommand::Rejoin(it) => {
                 let (cluster, machines) = target.machines(Scope::One).await?;
                 recovery::rejoin(&cluster, &machines[0], consent(it.dry_run, it.yes)).await
-            }
-        }
-    }
-}
-
-impl Volume {
-    pub async fn run(self, target: &Target) -> Result {
-        let cluster = target.cluster().await?;
-        let machines = cluster.machines().await?;
-        match self.command {
-            VolumeCommand::Export(it) => {
-                volumes::export(
-                    &cluster,
-                    &it.service,
-                    &it.directory,
-                    consistency(it.live),
-                    consent(false, it.yes),
-                )
-                .await
-            }
-            VolumeCommand::Import(it) => {
-                let to = it.to.map(|name| find(&machines, &name)).transpose()?;
-                volumes::import(
-                    &cluster,
-                    &it.directory,
-                    it.service.as_deref(),
-                    to,
-                    consent(it.dry_run, it.yes),
-                )
-                .await
-            }
-            VolumeCommand::Move(it) => {
-                volumes::relocate(
-                    &cluster,
-                    &it.service,
-                    find(&machines, &it.to)?,
-                    consent(it.dry_run, it.yes),
-                )
-                .await
             }
         }
     }

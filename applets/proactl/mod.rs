@@ -10,8 +10,10 @@ mod power;
 mod security;
 mod shell;
 mod target;
+mod trash;
 mod update;
 mod validate;
+mod volume;
 
 use std::process::ExitCode;
 
@@ -87,7 +89,8 @@ enum Command {
     Backup(backup::Backup),
     Restore(backup::Restore),
     Store(backup::Store),
-    Volume(backup::Volume),
+    Volume(volume::Volume),
+    Trash(trash::Trash),
     Key(security::Key),
     Auth(security::Auth),
 }
@@ -138,6 +141,13 @@ fn usage() -> Usage {
             "proactl volume export shop-db db-monday",
             "proactl volume import db-monday",
             "proactl volume move shop-db --to 4f1d7c02",
+            "proactl volume import --volume shop_data --to 4f1d7c02 data.tar.gz",
+            "proactl volume remove shop_cache",
+            "proactl volume status",
+            "proactl volume cancel 812",
+            "proactl trash list",
+            "proactl trash restore shop_data",
+            "proactl trash purge --all",
             "proactl key rotate --key-file new-key.txt",
             "proactl key readmit --key-file new-key.txt 10.0.0.13",
             "proactl auth enable --key-file key.txt",
@@ -249,6 +259,7 @@ async fn run(
         Command::Restore(it) => it.run(target).await,
         Command::Store(it) => it.run(target).await,
         Command::Volume(it) => it.run(target).await,
+        Command::Trash(it) => it.run(target).await,
         Command::Key(it) => it.run(target).await,
         Command::Auth(it) => it.run(target).await,
     };

@@ -51,7 +51,7 @@ impl Target {
         Ok((name, context))
     }
 
-    fn has_selector(&self) -> bool {
+    pub fn has_selector(&self) -> bool {
         !self.selector.names.is_empty() || !self.selector.metadata.is_empty()
     }
 

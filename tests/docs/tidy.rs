@@ -15,10 +15,12 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/etcd/api",     "proa-etcd-api",     Kind::Pure, &["proa-base"]),
     ("src/etcd/store",   "proa-etcd-store",   Kind::Pure, &["proa-base", "proa-etcd-api"]),
     ("src/etcd/replica", "proa-etcd-replica", Kind::Pure, &["proa-base"]),
-    ("src/fleet/model",  "proa-fleet-model",  Kind::Pure, &["proa-base"]),
+    ("src/volume/model", "proa-volume-model", Kind::Pure, &["proa-base"]),
+    ("src/volume/executor", "proa-volume-executor", Kind::Io, &["proa-base", "proa-docker-engine", "proa-volume-model"]),
+    ("src/fleet/model",  "proa-fleet-model",  Kind::Pure, &["proa-base", "proa-volume-model"]),
     ("src/update/model", "proa-update-model", Kind::Pure, &["proa-base"]),
     ("src/docker/model", "proa-docker-model", Kind::Pure, &["proa-base"]),
-    ("src/compose",      "proa-compose",      Kind::Pure, &["proa-base", "proa-fleet-model"]),
+    ("src/compose",      "proa-compose",      Kind::Pure, &["proa-base", "proa-fleet-model", "proa-volume-model"]),
     ("src/provision/model", "proa-provision-model", Kind::Pure, &["proa-config", "proa-base", "proa-compose", "proa-fleet-model", "proa-key"]),
     ("src/key",          "proa-key",          Kind::Pure, &[]),
     ("src/config",       "proa-config",       Kind::Pure, &["proa-base", "proa-key"]),
@@ -33,16 +35,16 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/update/engine", "proa-update-engine", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-update-disk", "proa-update-model", "proa-net", "proa-metrics"]),
     ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-update-model", "proa-net", "proa-metrics"]),
     ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
-    ("src/fleet/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon"]),
+    ("src/fleet/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon", "proa-volume-model", "proa-volume-executor"]),
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-config"]),
     ("src/provision/agent", "proa-provision-agent", Kind::Io, &["proa-config", "proa-base", "proa-boot", "proa-key", "proa-provision-model"]),
     ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
-    ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key", "proa-config"]),
-    ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-etcd-api", "proa-etcd-store", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net"]),
-    ("src/admin/daemon", "proa-admin-daemon",  Kind::Io,   &["proa-admin-client", "proa-admin-model", "proa-base", "proa-provision-agent", "proa-boot", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-metrics", "proa-net", "proa-network-daemon", "proa-network-model", "proa-update-engine", "proa-update-model", "proa-update-server"]),
+    ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key", "proa-config", "proa-volume-model"]),
+    ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-etcd-api", "proa-etcd-store", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net", "proa-volume-model"]),
+    ("src/admin/daemon", "proa-admin-daemon",  Kind::Io,   &["proa-admin-client", "proa-admin-model", "proa-base", "proa-provision-agent", "proa-boot", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-metrics", "proa-net", "proa-network-daemon", "proa-network-model", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-volume-model", "proa-volume-executor"]),
     ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
     ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
-    ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-provision-agent", "proa-boot", "proa-compose", "proa-provision-model", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net", "proa-network-daemon", "proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-metrics"]),
+    ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-provision-agent", "proa-boot", "proa-compose", "proa-provision-model", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net", "proa-network-daemon", "proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-metrics", "proa-volume-model"]),
     ("tests/bench/fleet", "proa-bench-fleet", Kind::Io,   &["proa-etcd-client", "proa-fleet-daemon", "proa-fleet-model", "proa-test-ports", "proa-update-model"]),
     ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),
     ("tests/mutation",   "proa-test-mutation", Kind::Io,  &[]),
@@ -155,6 +157,34 @@ fn no_import_runs_upwards_between_directories() {
         for (other, import, ..) in EDGES.iter().filter(|(_, name, ..)| allowed.contains(name)) {
             assert!(layer(other).is_some() && layer(other) <= layer(dir), "{name} must not import {import}");
         }
+    }
+}
+
+#[test]
+fn only_the_volume_executor_touches_application_data() {
+    const MEANS: [&str; 8] = [
+        "\"_data\"",
+        "storage/volumes",
+        "join(\"volumes\")",
+        "/var/lib/proa/volume-",
+        "\"rsync\"",
+        "\"--extract\"",
+        "\"volume\", \"",
+        "STACKS_DIRECTORY",
+    ];
+    let importers = EDGES.iter().filter(|(.., allowed)| allowed.contains(&"proa-volume-executor"));
+    assert_eq!(
+        importers.map(|(dir, ..)| *dir).collect::<Vec<_>>(),
+        ["src/fleet/container", "src/admin/daemon"]
+    );
+    // `docker` passes the user's own commands on to podman.
+    let is_checked =
+        |dir: &str| ["src/admin", "src/fleet", "src/network", "applets"].iter().any(|it| dir.starts_with(it));
+    for path in
+        EDGES.iter().filter(|it| it.2 == Kind::Io && is_checked(it.0)).flat_map(|it| sources(Path::new(it.0)))
+    {
+        let text = fs::read_to_string(&path).expect("a source file");
+        assert_eq!(MEANS.iter().find(|it| text.contains(**it)), None, "{}", path.display());
     }
 }
 

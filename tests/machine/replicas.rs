@@ -220,14 +220,14 @@ fn a_tag_resolves_to_a_digest_that_its_registry_serves() {
     machine.write("/tmp/app/Dockerfile", "FROM bb\nVOLUME /cache\nHEALTHCHECK CMD touch /checked\n");
     machine.ask("podman build --format=docker -t app /tmp/app");
     // One image with a different digest in each repository.
-    let mut pinned = String::new();
+    let (mut pinned, volumes) = (String::new(), r#" with volumes ["/cache"]"#);
     for level in [1, 9] {
         let repository = format!("{ADDRESS}/app{level}");
         let options =
             format!("--compression-format=gzip --compression-level={level} --digestfile=/tmp/digest");
         machine.ask(&format!("rm -rf /var/lib/containers/cache; podman push {options} app {repository}"));
         pinned = format!("{repository}@{}", machine.ask("cat /tmp/digest"));
-        assert_eq!(pull(&format!("pull{level}"), &repository), format!("exited 0 pulled {pinned}"));
+        assert_eq!(pull(&format!("pull{level}"), &repository), format!("exited 0 pulled {pinned}{volumes}"));
     }
     assert!(pull("absent", &format!("{ADDRESS}/absent")).starts_with("failed 1"));
     wait_for_log(machine, "absent", "manifest unknown");
@@ -241,6 +241,9 @@ fn a_tag_resolves_to_a_digest_that_its_registry_serves() {
     for (name, image) in
         [("digest", pinned.as_str()), ("imported", "bb"), ("loaded", &format!("{ADDRESS}/loaded"))]
     {
-        assert_eq!(pull(name, image), format!("exited 0 pulled {image}"));
+        assert_eq!(
+            pull(name, image),
+            format!("exited 0 pulled {image}{}", if name == "digest" { volumes } else { "" })
+        );
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `PROA_RELEASED` is a directory with `COMMIT/image.tar.zst` for each release.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -14,12 +14,7 @@ pub const LATEST: &str = "e98032c";
 
 /// Unpacks a release's image. Without it the test is skipped, in CI too: the repository has no images.
 pub fn unpack(commit: &str) -> Option<TempDir> {
-    let releases = std::env::var_os("PROA_RELEASED").unwrap_or_default();
-    let archive = Path::new(&releases).join(commit).join("image.tar.zst");
-    if !archive.exists() {
-        skip(&format!("{commit}/image.tar.zst in the directory PROA_RELEASED"));
-        return None;
-    }
+    let archive = sample(commit, "image.tar.zst")?;
     let directory = has_image().then(|| tempfile::tempdir().unwrap())?;
     let mut tar = Command::new("tar");
     tar.args(["-I", "zstd --long=28", "--no-same-owner", "-xf"])
@@ -28,4 +23,10 @@ pub fn unpack(commit: &str) -> Option<TempDir> {
         .arg(directory.path());
     assert!(tar.status().unwrap().success(), "cannot unpack {}", archive.display());
     Some(directory)
+}
+
+/// The absolute path of one of a release's files; `None` if the test is skipped.
+pub fn sample(commit: &str, name: &str) -> Option<PathBuf> {
+    let path = Path::new(&std::env::var_os("PROA_RELEASED").unwrap_or_default()).join(commit).join(name);
+    path.canonicalize().inspect_err(|_| skip(&format!("{commit}/{name} in the directory PROA_RELEASED"))).ok()
 }

@@ -1,8 +1,9 @@
 # Boots one machine of the image on this host's kernel: DIR TREE PROA CGROUP GATEWAY. Runs as PID 1 of new
 # mount, PID, UTS and IPC namespaces. TREE is the image's tree, and PROA replaces its binary.
-# DIR/disk holds what survives a reboot. Optional: DIR/key is the cluster key, DIR/var becomes /var, and
-# DIR/files is copied over the root.
+# DIR/disk holds what survives a reboot. Optional: DIR/key is the cluster key, DIR/var becomes /var,
+# DIR/files is copied over the root, and DIR/proa replaces PROA.
 dir=$1 tree=$2 proa=$3 cgroup=$4 gateway=$5
+[ ! -e "$dir/proa" ] || proa=$(realpath "$dir/proa")
 PATH=$PATH:/usr/sbin:/sbin
 # The parent stays outside: controllers cannot be enabled in a cgroup that contains a process.
 echo 0 >"$cgroup/cgroup.procs"

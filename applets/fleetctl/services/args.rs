@@ -36,6 +36,9 @@ pub struct Up {
     /// remove the project's services that are no longer in the file
     #[argh(switch)]
     pub remove_orphans: bool,
+    /// start relative data directories empty, although another project seems to have their data
+    #[argh(switch)]
+    pub new_volumes: bool,
     /// do not wait for the deployment
     #[argh(switch, short = 'd')]
     pub no_block: bool,
@@ -61,9 +64,12 @@ pub struct Down {
     /// file of variables to read instead of .env; can be repeated
     #[argh(option)]
     pub env_file: Vec<String>,
-    /// also delete the data in its named volumes and relative data directories
+    /// also move its volumes and relative data directories to the trash
     #[argh(switch, short = 'v')]
     pub volumes: bool,
+    /// do not ask for confirmation on a terminal
+    #[argh(switch, short = 'y')]
+    pub yes: bool,
     /// do not wait until the replicas have stopped
     #[argh(switch)]
     pub no_block: bool,
@@ -141,7 +147,7 @@ pub struct ListRoutes {
     pub json: bool,
 }
 
-/// List the volumes and the machines that have their data.
+/// List the data on all machines, with sizes, unused volumes and old copies.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list-volumes")]
 pub struct ListVolumes {

@@ -7,10 +7,11 @@ use proa_base::text::printable;
 use proa_fleet_model::{
     service::{
         network::{Protocol, PublishedPort},
-        status::{ServiceStatus, VolumeStatus},
+        status::ServiceStatus,
     },
     view::{Style, align, machine_legend},
 };
+use proa_volume_model::inventory::{Volume, size};
 use serde::Serialize;
 
 use super::{
@@ -133,18 +134,19 @@ pub async fn routes(remote: &Remote, args: &ListRoutes) -> Result<u8, Error> {
 
 /// Runs `fleetctl list-volumes`.
 pub async fn volumes(remote: &Remote, args: &ListVolumes) -> Result<u8, Error> {
-    let volumes: Vec<VolumeStatus> = request(remote, Method::GET, "volumes", None).await?;
+    let volumes: Vec<Volume> = request(remote, Method::GET, "volumes", None).await?;
     print(
         Format { json: args.json, no_legend: args.no_legend },
-        ["VOLUME", "MACHINE", "STATE", "SERVICES"],
+        ["VOLUME", "MACHINE", "STATE", "SERVICES", "SIZE"],
         &volumes,
         |it| {
-            let state = match (it.deleting, it.available) {
-                (true, _) => "deleting",
-                (false, true) => "available",
-                (false, false) => "machine-down",
-            };
-            [it.name.clone(), machine(&it.machine), state.to_owned(), it.users.join(",")]
+            [
+                it.name.clone(),
+                machine(&it.machine.to_string()),
+                it.summary().to_owned(),
+                it.users.join(","),
+                size(it.size_bytes),
+            ]
         },
     );
     Ok(0)

@@ -1,12 +1,13 @@
 //! The commands that deploy and change services.
 
 pub mod args;
+mod down;
 pub mod journal;
 pub mod lists;
 mod progress;
 pub mod secrets;
 
-use std::{io, time::Duration};
+use std::io;
 
 use http::{Method, StatusCode};
 use proa_base::{percent::component as encode, text::printable, text::printable_lines};
@@ -14,21 +15,20 @@ use proa_fleet_model::service::{
     from_unit,
     name::Name,
     spec::Stack,
-    status::{ServiceStatus, State, VolumeStatus},
+    status::ServiceStatus,
     submit::{self, MAX_SUBMISSION_BYTES, Options, Report, Submission},
 };
 use serde::de::DeserializeOwned;
-use tokio::time::sleep;
 
 use super::{
     Error,
-    change::LOOK,
     compose::{self, Loaded, Selection},
     machines,
     remote::{self, Remote},
     units,
 };
-use args::{Down, Rollback, Scale, Unpin, Up};
+use args::{Rollback, Scale, Unpin, Up};
+pub use down::down;
 
 fn message(text: impl ToString) -> Error {
     Error::Service(text.to_string())
@@ -118,8 +118,8 @@ fn load_unit(path: &str) -> Result<Stack, Error> {
 /// Runs `fleetctl up`.
 pub async fn up(remote: &Remote, args: &Up) -> Result<u8, Vec<Error>> {
     let Loaded { stack, inactive } = load(args)?;
-    let Up { dry_run, pull, force_recreate, remove_orphans, .. } = *args;
-    let options = Options { dry_run, pull, force_recreate, remove_orphans, inactive };
+    let Up { dry_run, pull, force_recreate, remove_orphans, new_volumes, .. } = *args;
+    let options = Options { dry_run, pull, force_recreate, remove_orphans, new_volumes, inactive };
     deploy(remote, &Submission { stack, options }, args).await.map_err(|error| vec![error])
 }
 
@@ -181,76 +181,6 @@ pub async fn unpin(remote: &Remote, args: &Unpin) -> Result<u8, Vec<Error>> {
     change(remote, Method::POST, &path, None).await.map_err(|error| vec![error])?;
     println!("Unpinned {}", printable(&args.name));
     Ok(0)
-}
-
-/// A bare word is a name even if a directory has it too, so that `down db` never removes another project.
-fn name_to_remove(args: &Down) -> Result<Name, Error> {
-    let mut files = args.file.clone();
-    match args.target.as_deref() {
-        Some(file) if is_unit_file(file) && units::name(file)?.instance().is_none() => {
-            return units::name(file)?.prefix().parse().map_err(message);
-        }
-        Some(word) => match word.parse::<Name>() {
-            Ok(name) if !compose::is_compose(word) || std::path::Path::new(word).is_dir() => {
-                let is_alone = files.is_empty() && args.project_name.is_none();
-                return is_alone
-                    .then_some(name)
-                    .ok_or_else(|| message("specify either a name or a project, not both"));
-            }
-            Ok(_) | Err(_) => files.push(word.to_owned()),
-        },
-        None => {}
-    }
-    let (project, env_files) = (args.project_name.clone(), args.env_file.clone());
-    compose::project_name(&Selection { files, project, env_files, ..Selection::default() }).map_err(message)
-}
-
-/// Runs `fleetctl down`.
-pub async fn down(remote: &Remote, args: &Down) -> Result<u8, Error> {
-    /// Deleting a volume takes seconds, unless a container that is not a replica still uses it.
-    const VOLUME_TIMEOUT: Duration = Duration::from_secs(300);
-    let name = name_to_remove(args)?;
-    // The API falls back to the service of that name, which a project must never select.
-    if args.target.as_deref() != Some(name.as_str())
-        && let [service] = &statuses(remote, Some(name.as_str())).await?[..]
-        && service.stack != name
-    {
-        return Err(message(format!(
-            "the project {name} is not deployed; the service of that name belongs to the stack {}",
-            service.stack
-        )));
-    }
-    change(remote, Method::DELETE, &format!("stacks/{name}?volumes={}", args.volumes), None).await?;
-    if args.no_block {
-        return Ok(0);
-    }
-    let mut stack = name.clone();
-    while let Some(service) =
-        statuses(remote, Some(name.as_str())).await?.into_iter().find(|it| it.state == State::Removing)
-    {
-        stack = service.stack;
-        sleep(LOOK).await;
-    }
-    let started = std::time::Instant::now();
-    let kept = loop {
-        let mut volumes: Vec<VolumeStatus> = request(remote, Method::GET, "volumes", None).await?;
-        volumes.retain(|volume| volume.stack.as_ref() == Some(&stack) && volume.users.is_empty());
-        if !volumes.iter().any(|it| it.deleting && it.available) || started.elapsed() > VOLUME_TIMEOUT {
-            break volumes;
-        }
-        sleep(LOOK).await;
-    };
-    for volume in &kept {
-        let (name, machine) = (printable(&volume.name), lists::machine(&volume.machine));
-        match volume.deleting {
-            true => {
-                eprintln!("Volume {name} is not deleted yet; machine {machine} deletes it as soon as it can")
-            }
-            false => println!("Kept volume {name} on machine {machine}"),
-        }
-    }
-    println!("Removed {name}");
-    Ok(kept.iter().any(|volume| volume.deleting).into())
 }
 
 #[cfg(test)]

@@ -64,6 +64,10 @@ pub async fn wait(
         if let Some(failure) = service.and_then(|service| service.failure.as_ref()) {
             print_log(remote, failure).await;
         }
+        service
+            .iter()
+            .flat_map(|it| &it.notes)
+            .for_each(|note| eprintln!("NOTE: {}: {}", change.service, printable(note)));
         match verdict(change, service) {
             Ok(text) => println!("{}: {}", change.service, printable(&text)),
             Err(text) => {

@@ -82,7 +82,7 @@ async fn all_running(cluster: &Cluster) -> Result<Vec<Report>> {
     let mut alive = reports.iter().filter(|report| view.machines.iter().any(|it| it.id == report.machine.id));
     alive
         .find_map(|report| report.error.clone())
-        .map_or_else(|| rotation::check(&reports), |error| Err(error.into()))?;
+        .map_or_else(|| proa_admin_model::rotation::check(&reports), Err)?;
     Ok(reports)
 }
 

@@ -9,7 +9,7 @@ use proa_admin_model::route::Route;
 use proa_admin_model::status::{Report, reachable};
 use proa_base::percent::component;
 
-use crate::volumes::{self, Consistency};
+use crate::volumes::export::{Consistency, Export};
 use crate::{About, Cluster, Error, Result, observe, say, wire};
 
 /// Creates a backup on each machine that keeps them, and returns one.
@@ -54,7 +54,7 @@ pub async fn save(
 ) -> Result {
     let mut directory = Directory::create(path)?;
     let export = match volumes {
-        Some(consistency) => Some(volumes::Export::plan(cluster, None, consistency).await?),
+        Some(consistency) => Some(Export::plan_all(cluster, consistency).await?),
         None => None,
     };
     if let Some(export) = &export
@@ -62,7 +62,6 @@ pub async fn save(
     {
         return Ok(());
     }
-    // Before the export, which scales services to zero.
     let (machine, backup) = match name {
         Some(name) => find(&observe::all(cluster).await?, name)?,
         None => create(cluster).await?,
@@ -71,10 +70,21 @@ pub async fn save(
         Some(directory.download(cluster.on(&machine), Route::ReadBackup, &backup.name, "store.db").await?);
     directory.manifest.created_unix_s = Some(backup.created_unix_s);
     directory.manifest.key = backup.key;
-    if let Some(export) = export {
-        export.run(cluster, &mut directory).await?;
+    let Some(export) = export else { return directory.finish() };
+    let omitted = export.run(cluster, &mut directory).await;
+    omitted
+        .iter()
+        .for_each(|(volume, error)| eprintln!("warning: {} is not in the backup: {error}", volume.name));
+    directory.finish()?;
+    // The copies of a global service on lost machines, and data that nothing uses, must not fail every backup.
+    match omitted
+        .iter()
+        .filter(|(it, _)| !it.users.is_empty() && (!it.per_machine || (it.available && it.stack.is_some())))
+        .count()
+    {
+        0 => Ok(()),
+        count => Err(format!("the backup can be restored, but lacks {count} of the volumes in use").into()),
     }
-    directory.finish()
 }
 
 /// A backup directory.
@@ -85,7 +95,7 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Marks a directory as unfinished, so that a later run may overwrite its files.
-    const UNFINISHED: &str = "unfinished";
+    pub const UNFINISHED: &str = "unfinished";
 
     pub fn create(path: &Path) -> Result<Self> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).about(path.display())?;
@@ -108,6 +118,12 @@ impl Directory {
     ) -> Result<Archive> {
         let body = peer.open(route, &component(object)).await?.into_body();
         Ok(Archive { sha256: wire::save(body, &self.path.join(file), 0o600).await?, file: file.to_owned() })
+    }
+
+    /// Removes the exports after the first `count`.
+    pub fn discard_volumes_after(&mut self, count: usize) {
+        let archives = self.manifest.volumes.drain(count..).filter_map(|it| it.archive);
+        archives.for_each(|it| drop(wire::Temporary(self.path.join(it.file))));
     }
 
     pub fn finish(self) -> Result {

@@ -23,7 +23,15 @@ impl Consent {
     /// # Errors
     /// The operator declines, or there is no terminal to ask on.
     pub fn approves(self, context: &Context, plan: &[String]) -> Result<bool> {
-        say(format!("Cluster: {}", context.describe()));
+        self.approves_on(&context.describe(), plan)
+    }
+
+    /// [`Self::approves`] for a cluster that may have no context.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn approves_on(self, cluster: &str, plan: &[String]) -> Result<bool> {
+        say(format!("Cluster: {cluster}"));
         plan.iter().for_each(say);
         match self {
             Self::Given => {}

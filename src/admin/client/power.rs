@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use proa_admin_model::status::{Status, reachable};
-use proa_admin_model::{inventory::Machine, quorum::Members, route::Route, task::Task};
+use proa_admin_model::{inventory::Machine, quorum::Members, retirement, route::Route, task::Task};
 use proa_fleet_model::cordon::Cordon;
+use proa_volume_model::{disk::Disk, inventory::Volume};
 use serde_json::json;
 
-use crate::{About, Cluster, Consent, Result, UNREACHABLE, observe, retry, say};
+use crate::{About, Cluster, Consent, Result, UNREACHABLE, observe, retry, say, volumes};
 
 /// Servers can take ten minutes to boot, after a drain of ten minutes.
 pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -155,6 +156,27 @@ pub async fn power_off(
     Ok(())
 }
 
+/// The data that erasing a machine destroys, as lines of a plan.
+async fn losses(cluster: &Cluster, machine: &Machine, discarded: &[String]) -> Result<Vec<String>> {
+    let (name, mut listed) = (&machine.name, volumes::list(cluster).await?);
+    listed.retain(|it| it.machine.to_string() == machine.id);
+    let disk = match cluster.on(machine).get(Route::Disk, "").await {
+        Err(error) if error.status == 404 => Disk::default(),
+        result => result?,
+    };
+    if !disk.jobs.is_empty() {
+        return Err(format!("{name} takes part in a volume operation; see proactl volume status").into());
+    }
+    let mut plan = retirement::losses(&listed, &disk, discarded).map_err(|kept| {
+        format!("{name} has the data of {}; for each, run proactl volume move {1} --to MACHINE, or pass --discard {1}", kept.join(", "), kept[0])
+    })?;
+    let trash = volumes::trash::list(cluster, std::slice::from_ref(machine)).await;
+    plan.extend(
+        trash.iter().map(|(_, it)| format!("Destroy the copy of {} in the trash.", volumes::trash::name(it))),
+    );
+    Ok(plan)
+}
+
 /// Removes a machine from the cluster, and erases its disk if it is reachable.
 ///
 /// # Errors
@@ -179,19 +201,7 @@ pub async fn retire(
         )
         .into());
     }
-    let mut plan = Vec::new();
-    for volume in
-        cluster.view().await?.volumes.iter().filter(|it| it.machine == machine.id && !own.is_empty())
-    {
-        if !discarded.contains(&volume.id) {
-            return Err(format!(
-                "{name} has the data of {0}; run proactl volume move {0} --to MACHINE, or pass --discard {0}",
-                volume.id
-            )
-            .into());
-        }
-        plan.push(format!("Destroy the data of {}.", volume.id));
-    }
+    let mut plan = if own.is_empty() { Vec::new() } else { losses(cluster, machine, discarded).await? };
     plan.push(match own.is_empty() {
         true => format!("Remove {name} from the cluster. It is unreachable, so its disk is NOT erased: rotate the key unless it is destroyed."),
         false => format!("Remove {name} ({}) from the cluster, ERASE ITS DISK and power it off.", machine.address),
@@ -202,6 +212,10 @@ pub async fn retire(
     if other.is_some() && !own.is_empty() && shutdown == Shutdown::Graceful {
         drain(cluster, machine, "retired").await?;
     }
+    // A deploy or a move may have put data there meanwhile.
+    if !own.is_empty() {
+        losses(cluster, machine, discarded).await?;
+    }
     if let Some((other, member)) = other.zip(machine.member.as_ref()) {
         retry(Duration::from_secs(20), || other.call::<()>(Route::RemoveMember, member, &())).await?;
     }
@@ -211,6 +225,16 @@ pub async fn retire(
     }
     if let Some(other) = other {
         retry(SETTLE_TIMEOUT, || other.call::<()>(Route::Forget, &machine.id, &())).await?;
+        // A volume that a service still needs keeps its record, so that the service waits for an import.
+        let is_obsolete = |it: &&Volume| {
+            it.machine.to_string() == machine.id
+                && it.users.is_empty()
+                && it.has_data()
+                && discarded.contains(&it.name)
+        };
+        for volume in volumes::list(cluster).await.unwrap_or_default().iter().filter(is_obsolete) {
+            volumes::forget(cluster, volume).await.unwrap_or_else(|error| eprintln!("warning: {error}"));
+        }
     }
     say(format!("{name}: removed from the cluster"));
     Ok(())

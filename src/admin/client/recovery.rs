@@ -3,19 +3,17 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use proa_admin_model::backup::{Archive, Export, Manifest};
+use proa_admin_model::backup::{Archive, Manifest};
 use proa_admin_model::inventory::{self, Machine};
-use proa_admin_model::recovery::{self, Operation, Progress, Request, Source, Stage};
+use proa_admin_model::recovery::{self, Operation, Progress, Request, Source, Stage, Step};
 use proa_admin_model::status::{Report, reachable, unreachable};
-use proa_admin_model::{
-    route::Route,
-    view::View,
-    volumes::{Volume, successors},
-};
+use proa_admin_model::{route::Route, view::View, volumes::successors};
 use proa_base::percent::component;
+use proa_fleet_model::service::volumes::restore::Reports;
 
 use crate::backup::{self, Directory};
 use crate::power::SETTLE_TIMEOUT;
+use crate::restore_volumes::Volumes;
 use crate::rotation::RESUME;
 use crate::wire::{self, Temporary};
 use crate::{About, Cluster, Consent, Result, now_unix_ms, observe, random_id, retry, say, volumes};
@@ -70,41 +68,66 @@ impl<'a> Recovery<'a> {
             seed_address: self.seed.address.clone(),
             revision: revisions.max().unwrap_or(0),
             key: self.key.clone(),
+            disks: if stage == Stage::Start && machine.id == self.seed.id {
+                Some(self.disks().await?)
+            } else {
+                None
+            },
         };
         self.cluster.on(machine).call(Route::Recover, "", &request).await
+    }
+
+    async fn disks(&self) -> Result<Reports> {
+        let results = observe::gather(
+            self.machines.iter().map(|it| self.cluster.on(it).get(Route::Disk, "")).collect(),
+        );
+        let mut disks = Reports::new();
+        for (machine, result) in self.machines.iter().zip(results.await) {
+            match result {
+                Ok(disk) => drop(disks.insert(machine.id.parse()?, disk)),
+                Err(error) if error.status == crate::UNREACHABLE => return Err(error),
+                // An earlier release, or broken container storage.
+                Err(error) => eprintln!("warning: cannot check the volumes of {error}"),
+            }
+        }
+        Ok(disks)
     }
 
     async fn stage_all(&self, machines: &[Machine], stage: Stage) -> Result {
         observe::gather(machines.iter().map(|machine| self.stage(machine, stage)).collect())
             .await
             .into_iter()
-            .collect()
+            .collect::<Result>()?;
+        let stopped = if self.operation.source == Source::Running { "member" } else { "old store" };
+        match stage {
+            Stage::Stop => say(format!("The {stopped} is stopped, and its data is kept")),
+            Stage::Start => {
+                machines.iter().for_each(|it| say(format!("{}: connected to the new store", it.name)))
+            }
+            Stage::Prepare | Stage::Finish => {}
+        }
+        Ok(())
     }
 
     /// Replaces the store, runs `then`, and only then deletes the records of progress.
-    async fn run(&self, then: impl Future<Output = Result>) -> Result {
-        // An invalid snapshot fails here, before any machine has changed.
-        self.stage(&self.machines[0], Stage::Prepare).await?;
-        let steps = async {
-            self.stage_all(&self.machines, Stage::Prepare).await?;
-            self.stage_all(&self.machines, Stage::Stop).await?;
-            let stopped = if self.operation.source == Source::Running { "member" } else { "old store" };
-            say(format!("The {stopped} is stopped, and its data is kept"));
-            // Members join one at a time.
-            let is_static = reachable(&self.reports).any(|(_, it)| it.store.bootstrap != Default::default());
-            let (first, rest) = self.machines.split_at(1);
-            for batch in
-                [first].into_iter().chain(rest.chunks(if is_static { 1 } else { observe::CONCURRENCY }))
-            {
-                self.stage_all(batch, Stage::Start).await?;
-                batch.iter().for_each(|machine| say(format!("{}: connected to the new store", machine.name)));
-            }
-            retry(SETTLE_TIMEOUT, || self.all_registered()).await?;
-            then.await?;
-            self.stage_all(rest, Stage::Finish).await?;
-            self.stage_all(first, Stage::Finish).await
-        };
-        steps.await.map_err(|error| error.hint(RESUME))
+    async fn run(&self, mut then: impl AsyncFnMut() -> Result) -> Result {
+        // Members join one at a time.
+        let is_static = reachable(&self.reports).any(|(_, it)| it.store.bootstrap != Default::default());
+        let batch = if is_static { 1 } else { observe::CONCURRENCY };
+        for step in std::iter::successors(Some(Step::FIRST), |it| it.next(self.machines.len(), batch)) {
+            let result = match step.clone() {
+                Step::Stage(stage, machines) => self.stage_all(&self.machines[machines], stage).await,
+                Step::Settle => {
+                    async {
+                        retry(SETTLE_TIMEOUT, || self.all_registered()).await?;
+                        then().await
+                    }
+                    .await
+                }
+            };
+            result.map_err(|error| if step == Step::FIRST { error } else { error.hint(RESUME) })?;
+        }
+        Ok(())
     }
 
     async fn all_registered(&self) -> Result {
@@ -144,66 +167,7 @@ impl<'a> Recovery<'a> {
             None => Ok(view),
         }
     }
-
-    /// A volume that was moved after the snapshot stays where its data is.
-    async fn keep_pins(&self, current: &[Volume]) -> Result {
-        for restored in self.cluster.view().await?.volumes {
-            let exists = |id: &str| inventory::find(&self.machines, id).ok();
-            let moved = current.iter().find(|it| it.id == restored.id && it.machine != restored.machine);
-            // If the old machine is lost, the current volume may be a new and empty one, so the export applies.
-            if let Some(machine) = exists(&restored.machine).and(moved).and_then(|it| exists(&it.machine)) {
-                retry(SETTLE_TIMEOUT, || volumes::pin(self.cluster, &restored, machine)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Imports the volumes whose machines are gone. Data that still exists is newer than the export.
-    async fn import(&self, exports: &[Export], chosen: &Successors) -> Result {
-        let view = self.cluster.view().await?;
-        let mut imported = Vec::new();
-        for volume in view.volumes.iter().filter(|it| inventory::find(&self.machines, &it.machine).is_err()) {
-            match exports
-                .iter()
-                .rfind(|it| it.volume.id == volume.id)
-                .and_then(|it| Some((it, chosen.get(&it.machine.id)?)))
-            {
-                Some((export, machine)) if !volume.per_machine => {
-                    volumes::upload(self.cluster, export, machine).await?;
-                    imported.push((volume, machine));
-                }
-                Some(_) => {}
-                None => eprintln!(
-                    "warning: {0} has no export, so its users wait; to start without its data, run fleetctl unpin {0}",
-                    volume.id
-                ),
-            }
-        }
-        for (volume, machine) in imported {
-            retry(SETTLE_TIMEOUT, || volumes::pin(self.cluster, volume, machine)).await?;
-        }
-        Ok(())
-    }
-
-    /// A global service starts as soon as the store does, so its data must be there before.
-    async fn import_global(&self, exports: &[Export], chosen: &Successors) -> Result {
-        for export in exports.iter().filter(|it| it.volume.per_machine) {
-            let Some(machine) = chosen.get(&export.machine.id) else { continue };
-            let markers: Vec<serde_json::Value> =
-                self.cluster.on(machine).get(Route::ReadMarkers, &component(&export.volume.source)).await?;
-            match markers.is_empty() {
-                true => volumes::upload(self.cluster, export, machine).await?,
-                false => say(format!(
-                    "{} already has a copy of {}, which is kept",
-                    machine.name, export.volume.source
-                )),
-            }
-        }
-        Ok(())
-    }
 }
-
-type Successors = std::collections::BTreeMap<String, Machine>;
 
 /// Combines backup directories, snapshot files and names of backups on the machines.
 async fn collect(
@@ -240,6 +204,7 @@ async fn collect(
             .into());
         }
         all.created_unix_s = all.created_unix_s.or(manifest.created_unix_s);
+        all.volumes.retain(|old| manifest.volumes.iter().all(|new| new.volume.id != old.volume.id));
         all.volumes.extend(manifest.volumes);
         (all.store, all.key) = (all.store.or(manifest.store), all.key.or(manifest.key));
     }
@@ -288,7 +253,22 @@ pub async fn restore(
         .map(|it| it.machine.clone())
         .filter(|it| inventory::find(&available, &it.id).is_err())
         .collect();
-    let chosen = successors(&lost, &available);
+    let data = Volumes {
+        cluster,
+        exports: &exports,
+        machines: &available,
+        successors: successors(&lost, &available),
+    };
+    if !(exports.is_empty() && current.volumes.is_empty())
+        && cluster.on(&recovery.seed).open(Route::Trash, "").await.is_err_and(|it| it.status == 404)
+    {
+        return Err(format!(
+            "{} runs an earlier release; update it, or use that release's proactl",
+            recovery.seed.name
+        )
+        .into());
+    }
+    let listed = if current.machines.is_empty() { None } else { volumes::list(cluster).await.ok() };
     let mut plan = recovery.describe(format!(
         "Replace the store of {} machines with the snapshot from {}. All later changes are undone.",
         available.len(),
@@ -297,13 +277,7 @@ pub async fn restore(
         ),
     ));
     plan.extend(contents.describe(&available, current.services.iter().map(|it| it.name.as_str())));
-    plan.extend(exports.iter().map(|it| match chosen.get(&it.machine.id) {
-        Some(machine) => format!("Import the volume {} on {}.", it.volume.id, machine.name),
-        None => format!(
-            "Keep the current data of {} on {}; proactl volume import replaces it.",
-            it.volume.id, it.machine.name
-        ),
-    }));
+    plan.extend(data.describe(listed.as_deref()));
     if !consent.approves(&cluster.context, &plan)? {
         return Ok(());
     }
@@ -314,14 +288,19 @@ pub async fn restore(
             .upload::<String>(Route::StageSnapshot, "", wire::open(snapshot.file.as_ref()).await?.0)
             .await?;
     }
-    recovery.import_global(&exports, &chosen).await?;
-    recovery
-        .run(async {
-            recovery.keep_pins(&current.volumes).await?;
-            recovery.import(&exports, &chosen).await?;
-            recovery.forget_lost().await
-        })
-        .await?;
+    data.import_global().await?;
+    let mut failures = 0;
+    let settle = async || {
+        recovery.forget_lost().await?;
+        data.import().await.map(|count| failures = count)
+    };
+    recovery.run(settle).await?;
+    if failures > 0 {
+        return Err(format!(
+            "the store is restored, but {failures} of its volumes are not; use proactl volume import"
+        )
+        .into());
+    }
     say("The backup is restored. Follow the services with fleetctl list-services.");
     Ok(())
 }
@@ -338,7 +317,7 @@ pub async fn recover(cluster: &Cluster, consent: Consent) -> Result {
         recovery.seed.name
     );
     if consent.approves(&cluster.context, &recovery.describe(action))? {
-        recovery.run(recovery.forget_lost()).await?;
+        recovery.run(async || recovery.forget_lost().await).await?;
         say("The store has a quorum again. Add machines to restore its redundancy.");
     }
     Ok(())
@@ -365,5 +344,5 @@ pub async fn rejoin(cluster: &Cluster, machine: &Machine, consent: Consent) -> R
         "Make {} join the store of {} without its own data.",
         machine.name, recovery.seed.name
     ));
-    if consent.approves(&cluster.context, &plan)? { recovery.run(async { Ok(()) }).await } else { Ok(()) }
+    if consent.approves(&cluster.context, &plan)? { recovery.run(async || Ok(())).await } else { Ok(()) }
 }

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use proa_admin_model::keys::{Request, Step};
-use proa_admin_model::status::{Report, reachable, unreachable};
-use proa_admin_model::{context::Context, inventory::Machine, route::Route};
+use proa_admin_model::status::{reachable, unreachable};
+use proa_admin_model::{context::Context, inventory::Machine, rotation, route::Route};
 use proa_key::ClusterKey;
 use proa_net::tls::{STALE_FOR, read_keys};
 
@@ -19,7 +19,7 @@ pub(crate) const RESUME: &str = "run the same command again to resume";
 /// The rotation would cost the quorum, or a machine fails meanwhile.
 pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result {
     let (file, reports) = (KeyFile::open(path)?, observe::all(cluster).await?);
-    check(&reports)?;
+    rotation::check(&reports)?;
     if reachable(&reports).all(|(_, status)| status.keys == [file.key.cluster()]) {
         say(format!(
             "The cluster already uses only the key in {}. To rotate it, name a file that does not exist.",
@@ -27,8 +27,7 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
         ));
         return cluster.identity().filter(|_| consent != Consent::DryRun).map_or(Ok(()), identity::finish);
     }
-    let name = file.key.cluster();
-    if reachable(&reports).any(|(_, it)| it.retired_keys.contains(&name) && !it.keys.contains(&name)) {
+    if rotation::is_retired(&reports, &file.key.cluster()) {
         return Err(format!(
             "{} contains a retired key, whose identities would work again; name a file that does not exist",
             path.display()
@@ -56,31 +55,29 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
     Ok(())
 }
 
-pub(crate) fn check(reports: &[Report]) -> Result {
-    if reachable(reports).any(|(_, status)| status.keys.is_empty()) {
-        return Err("the cluster has no key; run proactl auth enable".into());
-    }
-    if let Some(machine) = unreachable(reports).find(|machine| !machine.has_api()) {
-        return Err(
-            format!("{} runs a release without the machine API; update it first", machine.name).into()
-        );
-    }
-    let members = reachable(reports).filter(|(_, status)| status.store.member.is_some()).count();
-    if !reachable(reports).any(|(_, it)| it.store.has_quorum && members > it.store.members.len() / 2) {
-        return Err("a majority of the store's members must be reachable; see proactl doctor".into());
-    }
-    Ok(())
-}
-
 pub(crate) async fn run(cluster: &Cluster, machines: &[Machine], key: &ClusterKey) -> Result {
-    step(cluster, machines, Step::Trust, key).await?;
-    say("1/3: all machines trust the new key");
-    cluster.identity().map_or(Ok(()), |path| identity::switch(path, key))?;
-    tokio::time::sleep(STALE_FOR).await;
-    step(cluster, machines, Step::Switch, key).await?;
-    say("2/3: all machines use the new key");
-    step(cluster, machines, Step::Finish, key).await?;
-    say("3/3: all machines refuse the old key");
+    let mut taken = Vec::new();
+    loop {
+        let statuses = observe::gather(machines.iter().map(|it| cluster.on(it).status()).collect()).await;
+        let keys: Vec<_> = statuses.into_iter().map(|it| Ok(it?.keys)).collect::<Result<_>>()?;
+        let Some(next) = rotation::next(&keys, &key.cluster()) else { break };
+        if taken.contains(&next) {
+            return Err("another rotation is in progress".into());
+        }
+        if next != Step::Trust && !taken.contains(&Step::Switch) {
+            // An interrupted run may have taken its last step just now.
+            tokio::time::sleep(STALE_FOR).await;
+            cluster.identity().map_or(Ok(()), |path| identity::switch(path, key))?;
+            tokio::time::sleep(STALE_FOR).await;
+        }
+        step(cluster, machines, next, key).await?;
+        taken.push(next);
+        say(match next {
+            Step::Trust => "1/3: all machines trust the new key",
+            Step::Switch => "2/3: all machines use the new key",
+            _ => "3/3: all machines refuse the old key",
+        });
+    }
     cluster.identity().map_or(Ok(()), identity::finish)?;
     if let Err(error) = backup::create(cluster).await {
         eprintln!("warning: there is no backup with the new key yet: {error}");

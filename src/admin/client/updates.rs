@@ -19,6 +19,9 @@ const CHECKS_PER_INTERVAL: usize = 100;
 /// A rollout without any progress for this long is left to itself: longer than a drain, a boot and a rollback.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
+/// The wait for further copies of a release. The rollout needs only the first.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(240);
+
 /// The machines that have no update server yet.
 pub fn unconfigured(reports: &[Report]) -> Vec<Machine> {
     reachable(reports)
@@ -32,11 +35,20 @@ pub fn unconfigured(reports: &[Report]) -> Vec<Machine> {
 /// # Errors
 /// A machine rejects the setting.
 pub async fn prepare(cluster: &Cluster, machines: &[Machine]) -> Result {
-    for machine in replicas(&cluster.machines().await?) {
-        if let Err(error) = cluster.on(machine).call::<()>(Route::SyncPackages, "", &()).await {
+    let all = cluster.machines().await?;
+    let replicate = async |machine: &Machine| {
+        let result = tokio::time::timeout(
+            REPLICATION_TIMEOUT,
+            cluster.on(machine).call::<()>(Route::SyncPackages, "", &()),
+        )
+        .await;
+        if let Err(error) =
+            result.unwrap_or_else(|_| Err(format!("{} is still copying it", machine.name).into()))
+        {
             eprintln!("warning: cannot replicate the release: {error}");
         }
-    }
+    };
+    observe::gather(replicas(&all).into_iter().map(replicate).collect()).await;
     let change = Change { set: vec![format!("update.server={}", update_server())], ..Change::default() };
     let rollout = Rollout { change, timeout_s: DEFAULT_TIMEOUT_S, shutdown: Shutdown::Graceful };
     if machines.is_empty() { Ok(()) } else { rollout.run(cluster, machines, Consent::Given).await }

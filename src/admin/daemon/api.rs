@@ -12,13 +12,13 @@ use proa_admin_model::route::{self, Access, Route, TARGET_HEADER};
 use proa_admin_model::{self as model, task::Task};
 use proa_base::audit::Entry;
 use proa_fleet_daemon::delegation::{self, Principal};
+use proa_volume_executor::{markers, transfer, trash};
 use serde::de::DeserializeOwned;
 
 use crate::daemon::Daemon;
-use crate::system::{blocking, lock, machine_id};
+use crate::system::{lock, machine_id};
 use crate::{
-    backups, checks, config, exec, inventory, journal, keys, metrics, recovery, retire, status, updates,
-    view, volumes,
+    backups, checks, config, exec, inventory, keys, metrics, recovery, retire, status, updates, view, volumes,
 };
 
 pub async fn respond(daemon: Arc<Daemon>, request: Request<Incoming>) -> Response<Body> {
@@ -57,7 +57,8 @@ async fn authorize(daemon: Arc<Daemon>, request: Request<Incoming>) -> Result<Re
         return forward(&daemon, &endpoint, &user, request).await;
     }
     // An exec session writes its own entry, once it knows the program.
-    if definition.access != Access::Operator || definition.route == Route::Exec {
+    if definition.access != Access::Operator || matches!(definition.route, Route::Exec | Route::VolumeMessage)
+    {
         return dispatch(&daemon, definition.route, &user, &mut object, request).await;
     }
     // A separate task, so that a client that disconnects does not interrupt a change.
@@ -90,6 +91,7 @@ async fn dispatch(
     object: &mut String,
     request: Request<Incoming>,
 ) -> Result<Response<Body>> {
+    let rest = object.clone();
     Ok(match route {
         Route::Ping => json(&()),
         Route::Hello => json(&status::hello(daemon).await),
@@ -101,7 +103,7 @@ async fn dispatch(
                 .await
                 .about("the store is unavailable")?,
         ),
-        Route::Audit => json(&journal::audit_log().await?),
+        Route::Audit => json(&crate::audit::list().await?),
         Route::Metrics => wire::content(proa_metrics::CONTENT_TYPE, metrics::of_machine(daemon).await),
         Route::DaemonMetrics => {
             wire::content(proa_metrics::CONTENT_TYPE, metrics::of_daemon(daemon, object).await?)
@@ -145,17 +147,27 @@ async fn dispatch(
             *object = format!("{:?}", request.goal.stage).to_lowercase();
             json(&recovery::advance(daemon, request).await?)
         }
-        Route::ExportVolume => Response::new(volumes::export(object).await?),
+        Route::ExportVolume => Response::new(volumes::export(rest).await?),
         Route::ImportVolume => json(&volumes::import(object, request.into_body()).await?),
-        Route::ArchiveVolume => json(&volumes::archive(object).await?),
-        Route::ReadMarkers => json(&proa_fleet_container::markers_below(object)?),
+        Route::ArchiveVolume => json(&volumes::execute(move || trash::supersede(&rest)).await?),
+        Route::ReadMarkers => json(&volumes::execute(move || markers::below(&rest)).await?),
         Route::WriteMarkers => {
-            let markers: Vec<_> = parse(request).await?;
-            json(
-                &blocking(move || Ok(markers.iter().try_for_each(proa_fleet_container::write_marker)?))
-                    .await?,
-            )
+            let all = parse(request).await?;
+            json(&volumes::execute(|| markers::import(all)).await?)
         }
+        Route::Disk => json(&volumes::agent::scan().await?),
+        Route::OfferVolume => {
+            let since = parse(request).await?;
+            json(&volumes::execute(move || transfer::offer(&rest, since)).await?)
+        }
+        Route::VolumeMessage => {
+            json(&volumes::receive_message(object.parse()?, parse(request).await?).await?)
+        }
+        Route::UploadVolume => json(&volumes::upload(object, request.into_body()).await?),
+        Route::Trash => {
+            json(&Vec::from_iter(volumes::execute(trash::list).await?.into_iter().map(|it| it.public())))
+        }
+        Route::PurgeTrash => json(&volumes::execute(move || trash::purge(&rest)).await?),
         Route::RemoveMember => json(&retire::remove_member(daemon, object).await?),
         Route::Forget => json(&retire::forget(daemon, object).await?),
         Route::Wipe => json(&retire::wipe(daemon, object).await?),

@@ -1,12 +1,11 @@
-//! Readers of the journal: the audit log, and forwarding to a syslog collector.
+//! Forwards the journal to a syslog collector.
 
-use std::collections::VecDeque;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proa_admin_client::Result;
-use proa_admin_model::logs::{AuditEntry, DAEMONS, syslog};
+use proa_admin_model::logs::syslog;
 use proa_etcd_api::url::{self, Url};
 use proa_net::tls::{ClientTls, Stream, TlsFiles};
 use serde_json::Value;
@@ -16,32 +15,11 @@ use tokio::time::timeout;
 
 use crate::{daemon::Daemon, system};
 
-const MAX_AUDIT_ENTRIES: usize = 200;
-/// The newest lines of the daemons, which are searched for audit entries.
-const AUDIT_WINDOW: &str = "--lines=5000";
 const CURSOR_FILE: &str = "/var/lib/proa/log-cursor";
 /// After a crash, the entries of at most this period are sent again.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub async fn audit_log() -> Result<VecDeque<AuditEntry>> {
-    static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let _reading = READING.lock().await;
-    // journald sets the unit itself, so containers cannot forge an entry.
-    let mut command = system::command(&[
-        "journalctl",
-        "--output=json",
-        "--all",
-        "--output-fields=MESSAGE,_HOSTNAME",
-        AUDIT_WINDOW,
-    ]);
-    let output = command.args(DAEMONS.map(|unit| format!("_SYSTEMD_UNIT={unit}.service"))).output().await?;
-    let lines = output.stdout.split(|byte| *byte == b'\n');
-    let mut entries: VecDeque<_> =
-        lines.filter_map(|line| AuditEntry::of(&serde_json::from_slice(line).ok()?)).collect();
-    Ok(entries.split_off(entries.len().saturating_sub(MAX_AUDIT_ENTRIES)))
-}
 
 pub struct Collector {
     url: Url,

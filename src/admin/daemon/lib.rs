@@ -7,6 +7,7 @@
 #![recursion_limit = "256"]
 
 mod api;
+mod audit;
 mod backups;
 mod checks;
 mod config;

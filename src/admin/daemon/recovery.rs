@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use proa_admin_client::{About, Error, Result, retry, wire};
-use proa_admin_model::recovery::{Progress, Request, Source, Stage};
+use proa_admin_model::recovery::{Progress, Request, Source, Stage, is_due};
 use proa_admin_model::status::Bootstrap;
 use proa_etcd_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberRemoveRequest, PutRequest, RangeRequest,
 };
+use proa_fleet_daemon::store::Place;
+use proa_fleet_model::registry::{Entry, Revision};
+use proa_fleet_model::{cluster::Cluster, service::volumes::restore};
 use proa_key::{OUT_PREFIX, ShutOut};
 use tokio::sync::Mutex;
 
@@ -21,6 +24,8 @@ use crate::{effective, inventory, keys, status};
 
 const PROGRESS_FILE: &str = "/var/lib/proa/recovery.json";
 const SNAPSHOT_FILE: &str = "/var/lib/proa/recovery.db";
+/// The records of volumes in the store that a snapshot replaces.
+const PINS_FILE: &str = "/var/lib/proa/recovery-pins.json";
 /// `etcd.service` does not start while this file exists.
 const STOP_MARKER: &str = "/var/lib/proa/store-stopped";
 const DROP_IN: &str = "/run/systemd/system/etcd.service.d/zz-recovery.conf";
@@ -45,22 +50,21 @@ pub async fn stage_snapshot(body: Incoming) -> Result<String> {
 pub async fn advance(daemon: &Daemon, request: Request) -> Result {
     let _running = RUNNING.lock().await;
     let Progress { operation, stage } = &request.goal;
-    let done = load::<Progress>(PROGRESS_FILE).filter(|it| it.operation == *operation).map(|it| it.stage);
     let data = PathBuf::from(daemon.etcd()?.get("data-dir"));
     let source = Some(&operation.source).filter(|_| operation.seed == machine_id());
     let recovery =
         Recovery { daemon, request: &request, source, archive: data.join(operation.archive()), data };
-    match (done, stage) {
-        (Some(done), _) if done >= *stage => return Ok(()),
-        // This machine has finished, and the client was interrupted before the others did.
-        (None, _) if recovery.archive.exists() => return Ok(()),
-        (None, Stage::Prepare) => recovery.prepare().await?,
-        (Some(Stage::Prepare), Stage::Stop) => recovery.stop().await?,
-        (Some(Stage::Stop), Stage::Start) => recovery.start().await?,
-        (Some(Stage::Start), Stage::Finish) => {
-            return remove(SNAPSHOT_FILE).await.and(remove(PROGRESS_FILE).await);
+    let archives = Vec::from_iter(recovery.archive.exists().then(|| operation.archive()));
+    if !is_due(&request.goal, load(PROGRESS_FILE).as_ref(), &archives).map_err(|it| Error::new(409, it))? {
+        return Ok(());
+    }
+    match stage {
+        Stage::Prepare => recovery.prepare().await?,
+        Stage::Stop => recovery.stop().await?,
+        Stage::Start => recovery.start().await?,
+        Stage::Finish => {
+            return remove(SNAPSHOT_FILE).await.and(remove(PINS_FILE).await).and(remove(PROGRESS_FILE).await);
         }
-        _ => return Err(Error::new(409, "another recovery has replaced this one")),
     }
     save(PROGRESS_FILE, &request.goal).await
 }
@@ -108,7 +112,36 @@ impl Recovery<'_> {
         }
         let mut words = vec!["etcdutl", "snapshot", "restore", SNAPSHOT_FILE, "--mark-compacted"];
         words.extend(flags.iter().map(String::as_str));
-        output(&words).await.about("cannot unpack the snapshot").map(drop)
+        output(&words).await.about("cannot unpack the snapshot")?;
+        // The old store may be the reason for the restore.
+        let old = probe(
+            self.daemon.fleet()?.registry.read_together(&["volumes", "disks", "volume-work"].map(Place::all)),
+        )
+        .await;
+        let entries = old
+            .into_iter()
+            .flat_map(|it| it.entries)
+            .map(|it| (it.key, String::from_utf8_lossy(&it.value).into_owned()));
+        save(PINS_FILE, &Vec::from_iter(entries)).await
+    }
+
+    /// Makes the new store agree with the disks. The client of e98032c sends no reports.
+    async fn correct_volumes(&self) -> Result {
+        let (registry, reports) =
+            (&self.daemon.fleet()?.registry, self.request.disks.clone().unwrap_or_default());
+        let (restored, revision) = registry.read_cluster().await?;
+        let entry = |(key, value): (String, String)| Entry {
+            key,
+            value: value.into(),
+            create_revision: Revision(0),
+            mod_revision: Revision(0),
+        };
+        let saved = Cluster::from_entries(load::<Vec<_>>(PINS_FILE).into_iter().flatten().map(entry));
+        let previous = if self.source == Some(&Source::Survivor) { &restored } else { &saved };
+        for txn in restore::correct(&restored, revision, previous.catalog(), &reports) {
+            registry.commit(&txn).await?;
+        }
+        Ok(())
     }
 
     async fn stop(&self) -> Result {
@@ -169,6 +202,9 @@ impl Recovery<'_> {
         self.restart_member().await?;
         if self.source.is_some() {
             self.keep_revocations().await?;
+            retry(START_TIMEOUT, || self.correct_volumes())
+                .await
+                .about("cannot update the locations of volumes")?;
         }
         inventory::list(self.daemon).await;
         // The client uses fleetd next.

@@ -5,8 +5,8 @@ use proa_admin_model::{inventory::PREFIX, status::NEEDS_REBOOT};
 use proa_boot::{config_trial::write_file, wipe};
 use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, MemberListRequest, MemberRemoveRequest, RangeRequest};
 use proa_etcd_client::{Client, prefix_range};
-use proa_fleet_model::registry::Key;
 use proa_fleet_model::txn::{Op, Txn};
+use proa_fleet_model::{registry::Key, service::records::CatalogKey};
 use proa_network_model::records;
 
 use crate::system::{blocking, machine_id, output, reboot};
@@ -35,7 +35,9 @@ pub async fn forget(daemon: &Daemon, id: &str) -> Result {
     if registry.get(&Key::Machine(id)).await?.is_some() {
         return Err(Error::new(409, "the machine is still registered with fleet; power it off"));
     }
-    let ops = [Key::Cordon(id), Key::Metadata(id)].map(|key| Op::Delete { key: key.to_string() }).into();
+    let ops = [Key::Cordon(id), Key::Metadata(id), CatalogKey::Disk(id).into()]
+        .map(|key| Op::Delete { key: key.to_string() })
+        .into();
     leave_network(&daemon.client()?, &id.to_string()).await?;
     registry.commit(&Txn { guards: Vec::new(), ops }).await?;
     daemon

@@ -13,7 +13,9 @@ use proa_net::tls::{Door, Stream, read_keys, require_tls, server::ServerTls};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-use crate::{api, backups, config, daemon::Daemon, inventory, journal, status, updates, usage};
+use crate::{
+    api, audit, backups, config, daemon::Daemon, inventory, journal, status, updates, usage, volumes,
+};
 
 const LIMITS: Limits = Limits::of(512);
 const KEY_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,6 +48,9 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     tokio::spawn(backups::schedule(Arc::clone(&daemon)));
     tokio::spawn(updates::replicate(Arc::clone(&daemon)));
     tokio::spawn(journal::forward(Arc::clone(&daemon)));
+    tokio::spawn(audit::preserve());
+    tokio::spawn(volumes::agent::run(Arc::clone(&daemon)));
+    tokio::spawn(volumes::upkeep::run(Arc::clone(&daemon)));
     let _ = notify::notify("READY=1");
     let key_changed = async {
         while read_keys(&daemon.key_file).is_ok() == daemon.tls.is_some() {

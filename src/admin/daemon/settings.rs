@@ -26,6 +26,12 @@ pub const PROGRAM: Program = Program {
         setting("backup-keep", "8", "number of snapshots that each machine keeps", checks::positive),
         setting("backup-directory", "/var/lib/proa/backups", "directory for snapshots", checks::absolute),
         setting(
+            "trash-retention",
+            "168h",
+            "uptime for which a machine keeps deleted and replaced volume data",
+            interval,
+        ),
+        setting(
             "log-forward",
             "",
             "syslog collector for the journal: udp://HOST:PORT, tcp://HOST:PORT or tls://HOST:PORT",

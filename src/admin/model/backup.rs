@@ -1,6 +1,6 @@
 //! The schedule and retention of store snapshots, and the manifest of a backup directory.
 
-use proa_fleet_model::runtime::volume::Marker;
+use proa_volume_model::marker::Marker;
 use serde::{Deserialize, Serialize};
 
 use crate::{inventory::Machine, volumes::Volume};

@@ -66,29 +66,3 @@ pub fn bootstrap_key(key: &ClusterKey) -> ClusterKey {
     let digest = Sha256::digest(format!("proa bootstrap key {}", key.reveal()));
     ClusterKey::from_random(std::array::from_fn(|index| digest[index]))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn machines_trust_each_other_wherever_a_rotation_is_interrupted() {
-        let [old, new, other] = [1, 2, 3].map(|byte| ClusterKey::from_random([byte; 16]));
-        let steps = || {
-            [Step::Trust, Step::Switch, Step::Finish]
-                .into_iter()
-                .flat_map(|step| [0, 1, 2].map(|n| (step, n)))
-        };
-        for (done, last) in (0..=9).flat_map(|done| [(done, &new), (done, &other)]) {
-            let mut machines = vec![Keys::new(old.clone()); 3];
-            for ((step, n), key) in
-                steps().take(done).map(|it| (it, &new)).chain(steps().map(|it| (it, last)))
-            {
-                machines[n] =
-                    apply(&machines[n], step, Some(key.clone())).ok().flatten().expect("it has keys");
-                assert!(machines.iter().all(|a| machines.iter().all(|b| a.all().any(|key| *key == b.own))));
-            }
-            assert_eq!(machines, vec![Keys::new(last.clone()); 3]);
-        }
-    }
-}

@@ -8,6 +8,8 @@ pub mod keys;
 pub mod logs;
 pub mod quorum;
 pub mod recovery;
+pub mod retirement;
+pub mod rotation;
 pub mod route;
 pub mod snapshot;
 pub mod status;

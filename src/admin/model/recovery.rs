@@ -3,6 +3,9 @@
 //! One machine, the seed, starts a store of its own, and the others join it without data. Each machine
 //! records the last stage that it completed and skips such stages, so the whole procedure can be repeated.
 
+use std::ops::Range;
+
+use proa_fleet_model::service::volumes::restore::Reports;
 use serde::{Deserialize, Serialize};
 
 use crate::status::{Bootstrap, Report, Status, reachable};
@@ -71,6 +74,62 @@ pub struct Request {
     pub revision: i64,
     /// The cluster key of the snapshot's secrets, if it is not the current one.
     pub key: Option<String>,
+    /// The machines' disks, for the seed's start.
+    #[serde(default)]
+    pub disks: Option<Reports>,
+}
+
+/// One step of the client. Machines are numbered from the seed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// These machines complete a stage, in any order.
+    Stage(Stage, Range<usize>),
+    /// The new store runs: lost machines are removed, and their volumes imported.
+    Settle,
+}
+
+impl Step {
+    /// An invalid snapshot fails here, before any machine has changed.
+    pub const FIRST: Self = Self::Stage(Stage::Prepare, 0..1);
+
+    /// The step after this one for `count` machines, of which `batch` may join at once. The seed finishes last, so
+    /// its record identifies the recovery to the end.
+    pub fn next(&self, count: usize, batch: usize) -> Option<Self> {
+        let (stage, machines) = match *self {
+            Self::Stage(Stage::Prepare, Range { end, .. }) if end < count => (Stage::Prepare, end..count),
+            Self::Stage(Stage::Prepare, _) => (Stage::Stop, 0..count),
+            Self::Stage(Stage::Stop, _) => (Stage::Start, 0..1),
+            Self::Stage(Stage::Start, Range { end, .. }) if end < count => {
+                (Stage::Start, end..count.min(end + batch))
+            }
+            Self::Stage(Stage::Start, _) => return Some(Self::Settle),
+            Self::Settle => (Stage::Finish, 1..count),
+            Self::Stage(Stage::Finish, Range { start: 0, .. }) => return None,
+            Self::Stage(Stage::Finish, _) => (Stage::Finish, 0..1),
+        };
+        Some(Self::Stage(stage, machines))
+    }
+}
+
+/// A machine's step: whether it must run the goal's stage. `archives` are the names of its old data directories.
+///
+/// # Errors
+/// It has not completed the previous stage of this recovery.
+pub fn is_due(
+    goal: &Progress,
+    recorded: Option<&Progress>,
+    archives: &[String],
+) -> Result<bool, &'static str> {
+    match (recorded.filter(|it| it.operation == goal.operation).map(|it| it.stage), goal.stage) {
+        (Some(done), stage) if done >= stage => Ok(false),
+        // This machine has finished, and the client was interrupted before the others did.
+        (None, _) if archives.contains(&goal.operation.archive()) => Ok(false),
+        (None, Stage::Prepare)
+        | (Some(Stage::Prepare), Stage::Stop)
+        | (Some(Stage::Stop), Stage::Start)
+        | (Some(Stage::Start), Stage::Finish) => Ok(true),
+        _ => Err("another recovery has replaced this one"),
+    }
 }
 
 /// The unfinished recovery from this source.
@@ -129,6 +188,7 @@ pub fn plan(reports: &[Report], source: Source, now_unix_s: u64) -> Result<Opera
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::status::Member;
@@ -145,6 +205,70 @@ mod tests {
             report
         });
         plan(&reports, Source::Survivor, 2).ok().map(|it| it.seed)
+    }
+
+    #[derive(Clone, Default)]
+    struct Node {
+        recorded: Option<Progress>,
+        archives: Vec<String>,
+        has_new_store: bool,
+    }
+
+    /// Runs a client that dies after some requests. Returns whether it has finished.
+    fn run(nodes: &mut [Node], source: &Source, now_unix_s: u64, mut requests: Range<usize>) -> bool {
+        let report = |(index, node): (usize, &Node)| {
+            let (mut report, mut status) = (Report::default(), Status::default());
+            status.recovery = node.recorded.clone().filter(|it| it.stage > Stage::Prepare);
+            status.store.has_quorum = node.has_new_store;
+            status.store.member = node
+                .archives
+                .is_empty()
+                .then(|| Member { raft_index: 9 - index as u64, ..Member::default() });
+            (report.machine.id, report.status) = (index.to_string(), Some(status));
+            report
+        };
+        let operation =
+            plan(&Vec::from_iter(nodes.iter().enumerate().map(report)), source.clone(), now_unix_s).unwrap();
+        assert_eq!(operation.seed, "0");
+        let count = nodes.len();
+        for step in std::iter::successors(Some(Step::FIRST), |it| it.next(count, 2)) {
+            let Step::Stage(stage, machines) = step else {
+                assert!(nodes.iter().all(|it| it.has_new_store));
+                continue;
+            };
+            for index in machines.rev() {
+                let (goal, node) = (Progress { operation: operation.clone(), stage }, &mut nodes[index]);
+                if requests.next().is_none() {
+                    return false;
+                }
+                if is_due(&goal, node.recorded.as_ref(), &node.archives).unwrap() {
+                    node.archives.extend((stage == Stage::Stop).then(|| operation.archive()));
+                    node.has_new_store = stage >= Stage::Start;
+                    node.recorded = (stage != Stage::Finish).then_some(goal);
+                }
+                let is_split = nodes.iter().any(|it| it.archives.is_empty()) || !nodes[0].has_new_store;
+                assert!(!(is_split && nodes.iter().any(|it| it.has_new_store)), "two stores run");
+            }
+        }
+        true
+    }
+
+    #[test]
+    fn a_recovery_that_is_interrupted_twice_anywhere_replaces_the_store_once() {
+        for source in [Source::Survivor, Source::Snapshot(String::new())] {
+            for (count, cuts) in
+                (1..=4).flat_map(|count| (0..256).map(move |it| (count, [it / 16, it % 16, 16])))
+            {
+                let mut nodes = vec![Node::default(); count];
+                assert!((1..).zip(cuts).any(|(now, cut)| run(&mut nodes, &source, now, 0..cut)));
+                assert!(
+                    nodes
+                        .iter()
+                        .all(|it| it.has_new_store && it.archives.len() == 1 && it.recorded.is_none()),
+                    "{cuts:?}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub const TARGET_HEADER: &str = "proa-machine";
 pub enum Access {
     /// Viewers and operators. The route changes nothing and returns no file or secret.
     Viewer,
-    /// Operators. Each request is written to the audit log.
+    /// Operators. Each request is written to the audit log, except the keepalives of a transfer.
     Operator,
     /// The API of another daemon, which keeps its own audit log. Viewers may use `GET`.
     Delegated,
@@ -82,6 +82,12 @@ routes! {
     ArchiveVolume "POST"   "/v1/volumes/"         Operator  "archive volume",
     ReadMarkers   "GET"    "/v1/volume-markers/"  Operator  "export volume metadata",
     WriteMarkers  "PUT"    "/v1/volume-markers"   Operator  "import volume metadata",
+    Disk          "GET"    "/v1/disk"             Viewer    "list volumes",
+    OfferVolume   "POST"   "/v1/volume-passes/"   Operator  "send volume",
+    VolumeMessage "POST"   "/v1/volume-jobs/"     Operator  "continue volume operation",
+    UploadVolume  "PUT"    "/v1/volume-jobs/"     Operator  "upload volume",
+    Trash         "GET"    "/v1/trash"            Viewer    "list trash",
+    PurgeTrash    "DELETE" "/v1/trash/"           Operator  "purge trash",
     RemoveMember  "DELETE" "/v1/members/"         Operator  "remove member",
     Forget        "DELETE" "/v1/machines/"        Operator  "remove machine",
     Wipe          "POST"   "/v1/wipe/"            Operator  "wipe machine",

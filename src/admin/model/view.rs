@@ -77,10 +77,12 @@ impl View {
                 && !unit.reason.is_empty()
                 && !is_replica
         });
-        let volumes = status::volumes(cluster).into_iter().map(|it| {
-            let record = &catalog.volumes[&it.name];
-            let (source, per_machine) = (record.source.clone(), record.per_machine);
-            Volume { id: it.name, source, machine: it.machine, users: it.users, per_machine }
+        let volumes = catalog.volumes.iter().filter(|(_, it)| !it.deleting).map(|(id, it)| Volume {
+            id: id.clone(),
+            source: it.source.clone(),
+            machine: it.machine.to_string(),
+            users: proa_fleet_model::service::volumes::users(catalog, id).map(ToString::to_string).collect(),
+            per_machine: it.per_machine,
         });
         let certificates = catalog.secrets.iter().filter_map(|(name, secret)| {
             let certificate = secret.certificate.as_ref()?;
@@ -92,7 +94,7 @@ impl View {
             services: status::services(cluster),
             units: api::unit_states(cluster),
             unschedulable: waiting.map(|unit| (unit.name, unit.reason)).collect(),
-            volumes: volumes.filter(|it| !catalog.volumes[&it.id].deleting).collect(),
+            volumes: volumes.collect(),
             certificates: certificates.collect(),
             encrypted_values: catalog.envelopes.len(),
             ..Self::default()

@@ -1,11 +1,17 @@
-//! The selection of volumes to export, and the placement of restored ones.
+//! The volumes in a backup, and the destinations of imported data.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeMap;
 
+use proa_volume_model::inventory::Volume as Listed;
+use proa_volume_model::{
+    disk::State, marker::Identity, marker::Marker, operation::Item, source, trash::Entry,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::inventory::Machine;
+use crate::{backup::Export, inventory::Machine};
+
+/// The result of [`successors`].
+pub type Successors = BTreeMap<String, Machine>;
 
 /// A named volume, a data directory or the pin of a plain unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,42 +34,152 @@ impl Volume {
     pub fn has_data(&self) -> bool {
         self.id.strip_prefix("unit:").is_none_or(|rest| rest.starts_with('/'))
     }
+}
 
-    /// Whether its files are part of another of `all`.
-    pub fn is_nested(&self, all: &[Self]) -> bool {
-        let contains =
-            |other: &Self| other.source != self.source && Path::new(&self.source).starts_with(&other.source);
-        all.iter().any(|other| other.machine == self.machine && contains(other))
+impl From<&Listed> for Volume {
+    fn from(it: &Listed) -> Self {
+        let Listed { name: id, source, users, per_machine, machine, .. } = it.clone();
+        Self { id, source, machine: machine.to_string(), users, per_machine }
     }
 }
 
-/// The volumes of a service or with this ID, and all that must be on the same machine.
-///
-/// # Errors
-/// There are none.
-pub fn connected(all: &[Volume], name: &str) -> Result<Vec<Volume>, String> {
-    let mut names = BTreeSet::from([name]);
-    loop {
-        let is_named =
-            |it: &&Volume| it.id == name || it.users.iter().any(|user| names.contains(user.as_str()));
-        let found: Vec<&Volume> = all.iter().filter(|it| it.has_data()).filter(is_named).collect();
-        if found.is_empty() {
-            return Err(format!(
-                "{name:?} is neither a volume nor a service that has one; see fleetctl list-volumes"
-            ));
-        }
-        let before = names.len();
-        names.extend(found.iter().flat_map(|it| &it.users).map(String::as_str));
-        if names.len() == before {
-            return Ok(found.into_iter().cloned().collect());
+/// The volume that an import creates or replaces.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    /// Its name in `fleetctl list-volumes`.
+    pub name: String,
+    /// Its part of the operation.
+    pub item: Item,
+}
+
+/// The cluster's current entry for an exported volume.
+pub fn current<'a>(export: &Export, volumes: &'a [Listed]) -> Option<&'a Listed> {
+    let same = volumes
+        .iter()
+        .filter(|it| it.name == export.volume.id && it.source == export.volume.source && it.is_current());
+    same.max_by_key(|it| it.machine.to_string() == export.machine.id)
+}
+
+impl Destination {
+    fn new(name: String, source: &str, markers: &[Marker], current: Option<&Listed>) -> Self {
+        let mut identity: Identity =
+            markers.iter().find(|it| it.source == source).map(|it| it.identity.clone()).unwrap_or_default();
+        identity.stacks.extend(name.split_once(":/").map(|(stack, _)| stack.to_owned()));
+        Self {
+            name,
+            item: Item {
+                source: source.to_owned(),
+                from: current.map(|it| it.machine),
+                identity,
+                trash: None,
+            },
         }
     }
+
+    /// The volume that an export was made from.
+    pub fn of(export: &Export, volumes: &[Listed]) -> Self {
+        Self::new(export.volume.id.clone(), &export.volume.source, &export.markers, current(export, volumes))
+    }
+
+    /// The volume of an entry in a machine's trash.
+    pub fn of_trash(name: String, entry: &Entry, machine: &Machine, volumes: &[Listed]) -> Self {
+        let same = || volumes.iter().filter(|it| it.source == entry.source && it.is_current());
+        let current = same()
+            .find(|it| it.name == name && it.stack.is_some())
+            .or(same().find(|it| it.machine.to_string() == machine.id));
+        Self::new(name, &entry.source, &entry.markers, current)
+    }
+
+    /// The machine for the data if the operator names none.
+    ///
+    /// # Errors
+    /// There is no obvious one.
+    pub fn machine<'a>(&self, volumes: &[Listed], machines: &'a [Machine]) -> Result<&'a Machine, String> {
+        let name = &self.name;
+        match (self.item.from, machines) {
+            (None, [only]) => Ok(only),
+            (None, _) => Err(format!(
+                "the cluster has no volume {name}; to create it, choose a machine with --to MACHINE"
+            )),
+            (Some(from), _) => machines
+                .iter()
+                .find(|it| {
+                    it.id == from.to_string() && volumes.iter().any(|it| it.machine == from && it.available)
+                })
+                .ok_or_else(|| format!("the machine for {name} is down; choose another with --to MACHINE")),
+        }
+    }
+
+    /// Its line in a plan.
+    pub fn describe(&self, machine: &str) -> String {
+        match self.item.from {
+            Some(_) => {
+                format!("Replace the data of {} on {machine}. The current data goes to the trash.", self.name)
+            }
+            None => format!("Create the volume {} on {machine}.", self.name),
+        }
+    }
+}
+
+/// The volume with a name, which need not exist, or the only one of a service.
+///
+/// # Errors
+/// The name is invalid or ambiguous.
+pub fn plain_destination(
+    volumes: &[Listed],
+    name: &str,
+    to: Option<&Machine>,
+) -> Result<Destination, String> {
+    let (id, all) = (source::expand(name), volumes.iter().filter(|it| it.is_current() && it.has_data()));
+    let all = all.filter(|it| !it.per_machine || to.is_none_or(|to| to.id == it.machine.to_string()));
+    match Vec::from_iter(all.filter(|it| it.is_named(name) || (name.starts_with('/') && it.source == id)))[..]
+    {
+        [only] => Ok(Destination::new(only.name.clone(), &only.source, &[], Some(only))),
+        [] => {
+            let source = id.find(":/").map_or(&*id, |at| &id[at + 1..]);
+            source::check(source).map(|()| Destination::new(id.clone(), source, &[], None))
+        }
+        ref several => {
+            let names = Vec::from_iter(several.iter().map(|it| it.name.as_str()));
+            Err(format!("{name} stands for several volumes; specify one of {}", names.join(", ")))
+        }
+    }
+}
+
+/// The machine on which a restore imports an export; `None` if one of `machines` may have newer data.
+pub fn restore_target<'a>(
+    export: &Export,
+    volumes: &[Listed],
+    machines: &'a [Machine],
+    successors: &'a Successors,
+) -> Option<&'a Machine> {
+    let find = |id: &str| machines.iter().find(|it| it.id == id);
+    let is_copy = |it: &&Listed| {
+        let is_related = it.data_id.is_some()
+            && it.name.rsplit_once('@').is_some_and(|(name, _)| name == export.volume.id);
+        (it.name == export.volume.id || (is_related && !it.per_machine))
+            && !matches!(it.copy, Some(State::Old | State::Gone))
+    };
+    if volumes.iter().filter(is_copy).any(|it| find(&it.machine.to_string()).is_some()) {
+        return None;
+    }
+    let is_kept_sibling = |it: &&Listed| {
+        !it.per_machine
+            && it.copy == Some(State::Present)
+            && it.users.iter().any(|user| export.volume.users.contains(user))
+    };
+    let pinned = volumes
+        .iter()
+        .filter(is_kept_sibling)
+        .chain(current(export, volumes))
+        .find_map(|it| find(&it.machine.to_string()));
+    pinned.or(find(&export.machine.id)).or(successors.get(&export.machine.id))
 }
 
 /// The successor of each lost machine, by its ID. Volumes that shared a machine therefore stay together.
 ///
 /// The most similar metadata wins, so that placement constraints still hold; then the fewest predecessors.
-pub fn successors(lost: &[Machine], available: &[Machine]) -> BTreeMap<String, Machine> {
+pub fn successors(lost: &[Machine], available: &[Machine]) -> Successors {
     let mut chosen: BTreeMap<String, Machine> = BTreeMap::new();
     for old in lost {
         let best = available.iter().min_by_key(|new| {
@@ -85,18 +201,6 @@ pub fn successors(lost: &[Machine], available: &[Machine]) -> BTreeMap<String, M
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn shared_volumes_move_together() {
-        let all = [("a", "web"), ("b", "web db"), ("c", "db"), ("d", "other")].map(|(id, users)| Volume {
-            id: id.into(),
-            users: users.split(' ').map(Into::into).collect(),
-            ..Volume::default()
-        });
-        assert_eq!(connected(&all, "web"), Ok(all[..3].to_vec()));
-        assert_eq!(connected(&all, "d"), Ok(all[3..].to_vec()));
-        assert!(connected(&all, "we").is_err());
-    }
 
     #[test]
     fn successors_match_metadata_and_share_the_load() {

@@ -1,5 +1,6 @@
 //! Translation of a resolved project to a stack. Each key is honoured, reported as having no effect, or refused.
 
+mod colocation;
 mod container;
 mod deploy;
 mod mounts;
@@ -110,6 +111,7 @@ pub fn translate(
     if let Some(node) = project.root.get("x-proa") {
         findings.errors.insert(node.diagnostic("x-proa: expected in a service, not at the top level"));
     }
+    colocation::apply(&mut services);
     warnings.extend(findings.warnings);
     if !findings.errors.is_empty() {
         return Err(findings.errors.into_iter().collect());

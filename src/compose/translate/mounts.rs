@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
-use proa_fleet_model::runtime::volume::{fingerprint, is_nfs};
-use proa_fleet_model::service::container::{Mount, MountSource, STACKS_DIRECTORY};
+use proa_fleet_model::service::container::{Mount, MountSource};
 use proa_fleet_model::service::name::Name;
 use proa_fleet_model::service::spec::Volume;
+use proa_volume_model::source::{STACKS_DIRECTORY, fingerprint, implicit_name, is_nfs, is_system};
 
 use super::Service;
 use super::shipping::{self, Ownership};
@@ -16,11 +16,6 @@ use crate::node::Node;
 use crate::short_syntax::UNKNOWN_OPTIONS;
 
 const KEY: &str = "volumes";
-/// Trees that belong to the operating system or are lost at reboot. They hold no service's data.
-const SYSTEM_TREES: &str = "/bin /dev /lib /lib64 /proc /run /sbin /sys /tmp /usr /var/run /var/log/journal /var/lib/docker/containers /etc/ssl/certs";
-/// Likewise, but a path below one of these may be a data directory.
-const SYSTEM_PATHS: &str = "/ /etc /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/os-release \
-    /etc/passwd /etc/resolv.conf /etc/timezone /var/lib/docker /var/lib/docker/volumes /var/log";
 /// The parts of `/usr` that containers borrow from their host.
 const USR_TREES: &str =
     "bin include lib lib64 libexec sbin src share/ca-certificates share/dbus-1 share/zoneinfo";
@@ -32,12 +27,6 @@ struct Item<'a> {
     /// The service that declares it.
     owner: &'a str,
     read_only: bool,
-}
-
-fn is_system(path: &str) -> bool {
-    path.ends_with(".sock")
-        || SYSTEM_PATHS.split(' ').any(|system| system == path)
-        || SYSTEM_TREES.split(' ').any(|tree| below(tree, path).is_some())
 }
 
 /// Whether a path in `/usr`, which is read-only on the machines, is the user's and not the operating system's.
@@ -175,7 +164,7 @@ fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<Moun
             service.option("volume", target);
         }
         ("volume", None) => {
-            let name = format!("{}_{}_{}", service.project.name, item.owner, escape(target));
+            let name = implicit_name(service.project.name.as_str(), item.owner, target);
             service.spec.volumes.insert(Volume {
                 source: name.clone(),
                 read_only: item.read_only,
@@ -194,16 +183,6 @@ fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<Moun
         }
     }
     Ok(None)
-}
-
-/// An injective encoding of an absolute path for use in a volume name or file name.
-pub fn escape(path: &str) -> String {
-    let bytes = path.bytes().skip(1).map(|byte| match byte {
-        b'/' => "-".to_owned(),
-        _ if byte.is_ascii_alphanumeric() || byte == b'.' => char::from(byte).to_string(),
-        _ => format!("_{byte:02x}"),
-    });
-    bytes.collect()
 }
 
 fn create_options(node: &Node, key: &str, option: &str) -> impl Iterator<Item = String> {

@@ -4,8 +4,8 @@ use proa_fleet_model::service::container::{
     MAX_CONFIDENTIAL_BYTES, Mount, MountSource, Permissions, SecretBytes, ShippedFile,
 };
 use proa_fleet_model::service::name::Name;
+use proa_volume_model::source::escape;
 
-use super::mounts::escape;
 use super::{Service, count};
 use crate::canonical::VARIABLE_VALUE;
 use crate::files::{FileKind, Metadata, below, clean, join};
@@ -49,7 +49,7 @@ pub fn reserve(service: &mut Service, bytes: usize) -> Result<(), String> {
     match service.confidential_bytes <= MAX_CONFIDENTIAL_BYTES {
         true => Ok(()),
         false => Err(format!(
-            "the service's environment and shipped files exceed {} MiB; put large files in the image, or mount an absolute path on the machine",
+            "the service's environment and shipped files exceed {} MiB; put large files in the image, or move data out of the project and upload it with proactl volume import --volume PROJECT:./PATH",
             MAX_CONFIDENTIAL_BYTES >> 20
         )),
     }

@@ -34,7 +34,7 @@ pub fn remove_remains(unit: &UnitName) -> Result<(), Error> {
         return Err(error);
     }
     network::detach(unit);
-    files::remove(&directory)
+    Ok(files::remove(&directory)?)
 }
 
 /// Removes the replicas' containers of earlier boots, before the first one of this boot is created.

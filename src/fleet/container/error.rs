@@ -3,7 +3,6 @@
 use std::{io, path::Path, path::PathBuf};
 
 use proa_fleet_model::runtime::{arguments::MissingNeighbor, process::UnknownName, variables::BadVariable};
-use proa_fleet_model::service::container::STACKS_DIRECTORY;
 
 /// A failure. No variant contains a confidential value.
 #[derive(Debug, thiserror::Error)]
@@ -23,23 +22,9 @@ pub enum Error {
     /// The image is absent and may not be pulled.
     #[error("image {0} is not on this machine and pull_policy is never; load the image or change the policy")]
     NoImage(String),
-    /// An external volume is absent.
-    #[error("external volume {0} does not exist on this machine; create it with `docker volume create {0}`")]
-    NoVolume(String),
-    /// Data has disappeared.
-    #[error(
-        "{name} was used on this machine but no longer exists; refusing to start with empty data. \
-         Restore it from a backup, or run `{command} {name}` on this machine to start empty"
-    )]
-    Vanished {
-        /// The volume or directory.
-        name: String,
-        /// The command that creates it.
-        command: String,
-    },
-    /// The source is not one that Proa manages.
-    #[error("refusing to remove {0:?}: expected a volume name or a directory under {STACKS_DIRECTORY}")]
-    NotRemovable(String),
+    /// Data is unavailable.
+    #[error(transparent)]
+    Volume(#[from] proa_volume_executor::Error),
     /// The unit has no container.
     #[error("unit {0} has no running container")]
     NoContainer(String),

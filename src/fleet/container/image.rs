@@ -1,14 +1,17 @@
 //! Image pulls and tag resolution.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, os::fd::AsFd};
 
 use proa_docker_engine::{STORAGE, bring, records};
 use proa_fleet_model::runtime::image::{Reference, configuration_path};
-use proa_fleet_model::runtime::volume::fingerprint;
-use proa_fleet_model::service::container::{Container, PullPolicy, STATUS_PULLED, STATUS_PULLING};
+use proa_fleet_model::service::container::{
+    Container, PullPolicy, STATUS_PULLED, STATUS_PULLING, STATUS_VOLUMES,
+};
+use proa_volume_model::source::{escape, fingerprint};
 use serde_json::Value;
 
 use crate::replica::{self, Replica, set_status};
@@ -23,6 +26,22 @@ pub struct Image {
     pub id: String,
     /// The `config` object of its configuration.
     pub config: Value,
+}
+
+impl Image {
+    /// The normalized paths of its `VOLUME`s, as far as they fit into a volume's name and a unit's status.
+    pub fn volumes(&self) -> Vec<String> {
+        let declared = self.config["Volumes"].as_object().into_iter().flatten();
+        let paths = declared.map(|(path, _)| {
+            Path::new("/").join(path).components().collect::<PathBuf>().display().to_string()
+        });
+        paths
+            .filter(|it| it != "/" && escape(it).len() <= 120)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .take(24)
+            .collect()
+    }
 }
 
 fn images() -> Vec<Value> {
@@ -75,7 +94,12 @@ fn download(container: &Container, options: &[&str]) -> Result<Value, Error> {
 pub fn pull(unit_file: &Path) -> Result<(), Error> {
     let container = Replica::load(unit_file)?.instance.container;
     set_status(STATUS_PULLING);
-    let status = format!("{STATUS_PULLED}{}", resolve(&container)?.unwrap_or(container.image));
+    let image = resolve(&container)?.unwrap_or(container.image);
+    let mut status = format!("{STATUS_PULLED}{image}");
+    let volumes = ensure(&Container { image, ..container })?.volumes();
+    if !volumes.is_empty() {
+        status += &format!("{STATUS_VOLUMES}{}", Value::from(volumes));
+    }
     eprintln!("{status}");
     set_status(&status);
     Ok(())

@@ -6,25 +6,23 @@
 
 mod cleanup;
 mod crun;
-mod disks;
 mod error;
 mod exec;
 mod files;
 mod image;
+mod mounts;
 mod network;
 mod output;
 mod podman;
 mod replica;
 mod run;
-mod seed;
 mod supervisor;
 mod syscall;
 pub mod terminal;
-mod volumes;
 
 pub use cleanup::cleanup;
 pub use error::Error;
 pub use exec::serve_exec;
 pub use image::pull;
+pub use mounts::remove_volume;
 pub use run::run;
-pub use volumes::{markers_below, remove_volume, write_marker};

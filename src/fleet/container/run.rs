@@ -10,14 +10,14 @@ use std::time::Duration;
 use proa_fleet_model::runtime::arguments::{self, ENVIRONMENT_FILE, LABEL_FILE, Launch, MONITOR_PID_FILE};
 use proa_fleet_model::runtime::health_check::{self, Probe};
 use proa_fleet_model::runtime::variables::{self, Placeholders};
-use proa_fleet_model::runtime::volume::anonymous_volumes;
 use proa_fleet_model::service::container::{Instance, RestartCondition, STATUS_STARTING};
+use proa_volume_executor::Claim;
 
 use crate::output::{self, Relay};
 use crate::replica::{self, Replica, set_ready, set_status};
 use crate::supervisor::Supervisor;
 use crate::syscall::{self, Process};
-use crate::{Error, cleanup, disks, files, image, network, podman, terminal, volumes};
+use crate::{Error, cleanup, files, image, mounts, network, podman, terminal};
 
 /// Runs the container of a replica's unit. Returns its exit status, or 0 after a requested stop.
 ///
@@ -25,7 +25,7 @@ use crate::{Error, cleanup, disks, files, image, network, podman, terminal, volu
 /// If the container cannot be prepared or supervised. The unit's `cleanup` removes the remains.
 pub fn run(unit_file: &Path) -> Result<u8, Error> {
     let replica = Replica::load(unit_file)?;
-    let (command, probe) = prepare(&replica)?;
+    let (command, probe, _claims) = prepare(&replica)?;
     // Up to here SIGTERM ends the process, which systemd counts as a clean stop.
     let termination = syscall::catch_termination().map_err(Error::io("handle signals"))?;
     let status = execute(&replica, command, &probe, &termination)?;
@@ -42,8 +42,8 @@ pub fn run(unit_file: &Path) -> Result<u8, Error> {
     Ok(if is_stopped { 0 } else { status })
 }
 
-/// Creates everything that the container needs. Returns `podman run` and the readiness probe.
-fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
+/// Creates everything that the container needs. Returns `podman run`, the readiness probe and the claims on its data.
+fn prepare(replica: &Replica) -> Result<(Command, Probe, Vec<Claim>), Error> {
     let Replica { unit, instance } = replica;
     let mut confidential = replica.confidential()?;
     cleanup::sweep_once()?;
@@ -51,12 +51,6 @@ fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
     proa_docker_engine::restore_ballast();
     let image = image::ensure(&instance.container)?;
     set_status(STATUS_STARTING);
-    disks::wait(&instance.container.mounts)?;
-    for path in anonymous_volumes(&instance.container, &image.config) {
-        eprintln!(
-            "warning: the image's volume {path} is deleted when the container exits; mount a named volume there to keep its data"
-        );
-    }
     for (name, _) in confidential.labels.iter().filter(|(_, value)| value.trim_end().contains('\n')) {
         eprintln!("warning: line breaks in label {name} are replaced with spaces");
     }
@@ -70,7 +64,7 @@ fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
     files::create_private_directory(&directory)?;
     files::write(&directory.join(ENVIRONMENT_FILE), &environment.file)?;
     files::write(&directory.join(LABEL_FILE), &variables::label_file(unit, instance, &confidential.labels)?)?;
-    let mut extra_options = volumes::prepare(replica, &confidential)?;
+    let (mut extra_options, claims) = mounts::prepare(replica, &confidential, &image.volumes())?;
     extra_options.extend(environment.inherited.keys().map(|name| format!("--env={name}")));
     let (address, network_options) = network::attach(replica, health_check::exposed_port(&image.config))?;
     extra_options.extend(network_options);
@@ -89,7 +83,7 @@ fn prepare(replica: &Replica) -> Result<(Command, Probe), Error> {
     };
     let mut command = podman::command();
     command.args(launch.arguments()?).envs(environment.inherited);
-    Ok((command, health_check::probe(instance, &confidential.health_check, &image.config)))
+    Ok((command, health_check::probe(instance, &confidential.health_check, &image.config), claims))
 }
 
 /// Starts the container, and returns its exit status once conmon has removed it.

@@ -205,7 +205,8 @@ impl<M: ServiceManager> Agent<M> {
         let Some(schedule) = schedule else { return Ok(false) };
         self.support.secrets.sync(&schedule.secrets, |name| on_disk.contains_key(name));
         observed.retain(|name, _| !schedule.unreadable.contains(name));
-        let plan = agent::plan(&schedule.units, &observed);
+        let mut plan = agent::plan(&schedule.units, &observed);
+        self.support.order_starts(&mut plan, &schedule, &observed);
         proa_metrics::set(
             "fleet_agent_units",
             "Units scheduled on this machine.",

@@ -204,7 +204,7 @@ impl Api {
         for _ in 0..MAX_ATTEMPTS {
             let txn = judge_restart(name, self.existing(name).await?.unit)?;
             check_unmanaged(
-                self.service_of(name).await?.catalog(),
+                self.read_for_change(std::slice::from_ref(name)).await?.cluster.catalog(),
                 name,
                 &[Phase::Starting, Phase::Running],
             )?;

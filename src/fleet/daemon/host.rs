@@ -15,7 +15,7 @@ pub fn describe() -> Host {
         memory_bytes: value(libc::_SC_PHYS_PAGES) * value(libc::_SC_PAGESIZE),
     };
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-    Host { name, capacity }
+    Host { name, capacity, volumes: true }
 }
 
 /// The directory that `%t` stands for in units.

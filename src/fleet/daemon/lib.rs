@@ -37,6 +37,7 @@ mod locks;
 mod membership;
 pub mod mirror;
 mod network_starter;
+mod offline;
 mod original;
 mod patch;
 mod people;

@@ -5,7 +5,7 @@
 
 pub mod delivery;
 pub mod files;
-mod keyring;
+pub mod keyring;
 pub mod rotation;
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};

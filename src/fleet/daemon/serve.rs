@@ -18,7 +18,7 @@ use crate::{
     engine,
     health::Monitor,
     http::{self, CannotListen},
-    locks, membership, network_starter, people,
+    locks, membership, network_starter, offline, people,
     quadlet::Generator,
     reporter, schedule,
     secrets::{Vault, rotation},
@@ -96,7 +96,9 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let watchdog = Watchdog::new(config.request_timeout);
     let monitor = Monitor::start(config.units_directory.clone())?;
     tasks.spawn(watchdog.supervise("health", monitor.clone().run(wanted_seen.clone(), degradation)));
-    let member = membership::run(store.clone(), Arc::clone(&config), dir.boot()?, lease, degradation_seen);
+    let (boot, (effective, effective_seen)) = (dir.boot()?, watch::channel(None));
+    tasks.spawn(offline::run(Arc::clone(&config), boot.is_new, wanted_seen.clone(), effective));
+    let member = membership::run(store.clone(), Arc::clone(&config), boot, lease, degradation_seen);
     tasks.spawn(watchdog.supervise("membership", member));
     let mut admitted = lease_seen.clone();
     let follow = schedule::run(store.clone(), vault, config.machine_id, config.watches, wanted);
@@ -111,7 +113,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     tasks.spawn(reporter::run(store.clone(), config.machine_id, lease_seen, states_seen));
     let systemd = Systemd::new(if config.systemd_user { Bus::of_user } else { Bus::of_system });
     let generator = Generator::of(&config);
-    let agent = Agent::new(systemd, dir, generator, wanted_seen, states, monitor, Support::new(&config));
+    let agent = Agent::new(systemd, dir, generator, effective_seen, states, monitor, Support::new(&config));
     tasks.spawn(watchdog.supervise("agent", agent.run()));
     if config.engine {
         tasks.spawn(watchdog.supervise("engine", engine::run(store.clone(), Arc::clone(&config), term)));

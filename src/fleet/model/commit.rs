@@ -75,6 +75,7 @@ fn ops_of(decision: &Decision) -> Vec<Op> {
                 owned: false,
                 per_machine: false,
                 deleting: false,
+                purpose: None,
             };
             vec![put(&CatalogKey::Volume(pin_id(unit)).into(), json(&pin), None)]
         }

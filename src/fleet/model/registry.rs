@@ -206,6 +206,9 @@ pub struct Host {
     pub name: String,
     /// The total CPU and memory.
     pub capacity: Resources,
+    /// Whether its release reports its disks and takes part in volume operations.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volumes: bool,
 }
 
 /// Why a machine takes no units, in its own judgement: see [`crate::health`].
@@ -292,6 +295,9 @@ pub struct Detail {
     /// The status text of `fleet-container`.
     #[serde(skip_serializing_if = "is_default")]
     pub status: String,
+    /// The `VOLUME`s of the image that the unit has pulled.
+    #[serde(skip_serializing_if = "is_default")]
+    pub image_volumes: Option<Vec<String>>,
     /// The latest request that the agent has seen, if the unit neither runs nor has a queued job.
     #[serde(skip_serializing_if = "is_default")]
     pub idle: Option<Launch>,

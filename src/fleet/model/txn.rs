@@ -55,6 +55,14 @@ pub struct Txn {
     pub ops: Vec<Op>,
 }
 
+impl Txn {
+    /// Adds the guards and writes of another transaction, which must write other keys.
+    pub(crate) fn append(&mut self, other: Self) {
+        self.guards.extend(other.guards);
+        self.ops.extend(other.ops);
+    }
+}
+
 /// A unit as it was read, for changes that must not overwrite another's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownUnit {

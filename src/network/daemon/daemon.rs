@@ -33,6 +33,7 @@ use crate::{
     ingress::Ingress,
     namespace,
     netlink::route::Routing,
+    offline,
     peers::Peers,
     status,
     store::Store,
@@ -93,6 +94,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
         endpoints: saved.as_ref().map(|state| state.endpoints.clone()).unwrap_or_default(),
     };
     let mut store = Store::start(&config, desired)?;
+    tokio::spawn(offline::save(store.cluster.clone()));
     let _ = notify::notify("READY=1");
     let state = match saved {
         Some(state) => state,
@@ -129,7 +131,7 @@ fn lock() -> io::Result<File> {
 async fn join(config: &Config, store: &mut Store, calls: &mut mpsc::Receiver<Call>) -> Result<State, Error> {
     let desired = store.desired.borrow().clone();
     let range = desired.machine.range;
-    let mut reported = None;
+    let (mut reported, started) = (None, Instant::now());
     loop {
         notify::watchdog_ping();
         config.check_current()?;
@@ -142,6 +144,14 @@ async fn join(config: &Config, store: &mut Store, calls: &mut mpsc::Receiver<Cal
                 |subnet| cluster.subnets.get(&subnet).is_some_and(|owner| owner.id != desired.machine.id);
             let is_full = range.subnets("").all(is_taken);
             problem = is_full.then(|| format!("{range} has no free subnet; set a larger network.range"));
+        }
+        if problem.is_none()
+            && started.elapsed() > offline::STORE_TIMEOUT
+            && store.cluster.borrow().is_none()
+            && let Some(state) = offline::load(&desired)
+        {
+            tracing::warn!("the store is unavailable; using the records from before the reboot");
+            return Ok(state);
         }
         while let Some(problem) = &problem
             && let Ok((_, reply)) = calls.try_recv()

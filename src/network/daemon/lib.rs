@@ -19,6 +19,7 @@ mod identity;
 mod ingress;
 mod namespace;
 mod netlink;
+mod offline;
 mod peers;
 pub mod status;
 mod store;

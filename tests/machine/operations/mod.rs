@@ -3,7 +3,7 @@
 
 mod dashboard;
 mod doctor;
-mod namespaces;
+pub mod namespaces;
 mod qemu;
 mod recovery;
 mod tasks;

@@ -160,7 +160,8 @@ pub fn move_and_import_a_volume(operator: &Operator) {
     operator.run("cp -r export damaged; truncate -s 512 damaged/*.tar");
     operator.expect_error("proactl volume import --yes damaged", "is damaged");
     operator.expect(
-        "old=$(proactl volume import --yes export | grep -o '/var/.*'); proactl exec -m $M1 cat $old/rows",
+        "proactl volume import --yes export; old=$(proactl trash list -m $M1 --json | grep -o '/var/.*/data' | tail -n 1)
+         proactl exec -m $M1 cat $old/rows",
         "later",
     );
     operator.wait_for(READ_DATA, &DATA);

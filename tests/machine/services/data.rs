@@ -42,10 +42,12 @@ fn a_service_sees_its_own_writes_or_waits_for_its_disk() {
 
     machine.ask("touch /var/detached");
     machine.reboot(&cluster.place.network);
-    machine
-        .wait_for("proactl logs -u shop-db | grep 'waiting until /srv/my disk is mounted' | sed 1d | grep .");
-    machine.wait_for("proactl doctor | grep 'service shop-db has 0 of 1 replicas ready'");
+    machine.wait_for("proactl logs -u shop-db | grep 'waiting: /srv/my disk is not mounted'");
+    machine.wait_for("proactl doctor | grep 'service shop-db .*/srv/my disk is not mounted'");
     assert_eq!(machine.ask("ls '/srv/my disk'; rm /var/detached"), "");
     assert_eq!(machine.wait_for(READ), "production second queue\n");
     assert_eq!(machine.ask("cat /var/lib/proa/stacks/shop/out/log"), "seeded\n");
+    machine.wait_for(
+        "systemctl stop 'shop-db@*'; proactl doctor | grep 'service shop-db has 0 of 1 replicas ready'",
+    );
 }

@@ -41,6 +41,9 @@ fn workloads(view: &View, findings: &mut Findings) {
                 true => {
                     "start that machine, or restore the data with proactl volume import --to MACHINE BACKUP"
                 }
+                false if view.volumes.iter().any(|it| it.users.contains(&name.to_string())) => {
+                    "see fleetctl list-volumes and proactl volume status"
+                }
                 false => remedy,
             };
             findings.error("unschedulable", format!("service {name} cannot be scheduled: {reason}"), remedy);

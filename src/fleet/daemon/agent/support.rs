@@ -9,9 +9,9 @@ use std::{
 };
 
 use proa_fleet_model::{
-    agent::{self, Action},
+    agent::{self, Action, Desired, Observed},
     registry::{Detail, Millis},
-    service::observation::is_known_status,
+    service::{observation::parse_status, start_order},
     unit_name::{UnitName, UnitType},
 };
 
@@ -28,7 +28,12 @@ use crate::{
 /// The age at which details are read again, although no signal has announced a change.
 const REFRESH: Duration = Duration::from_secs(30);
 
+/// The longest wait for a dependency after a reboot: the time that a deployment gives a replica to become healthy.
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(300);
+
 pub struct Support {
+    /// The first schedule and its time. The leader has ordered all later starts itself.
+    first: Option<(Desired, Instant)>,
     pub secrets: SecretFiles,
     fence: Fence,
     timers: PathBuf,
@@ -40,6 +45,7 @@ impl Support {
     pub fn new(config: &Config) -> Self {
         Self {
             secrets: SecretFiles::new(host::runtime_directory(config).join("fleet/secrets")),
+            first: None,
             fence: Fence::new(config),
             timers: host::timers_directory(config),
             details: BTreeMap::new(),
@@ -54,6 +60,23 @@ impl Support {
     /// Whether an action must wait for a lock. Even an installed file could be started, by a timer.
     pub fn blocks(&self, action: &Action, schedule: &Schedule) -> bool {
         matches!(action, Action::Write(unit, _) | Action::Start(unit, _) if self.missing_lock(unit, schedule).is_some())
+    }
+
+    /// Removes the starts that must wait for other replicas on this machine.
+    pub fn order_starts(
+        &mut self,
+        plan: &mut Vec<(Action, agent::Why)>,
+        schedule: &Schedule,
+        observed: &Observed,
+    ) {
+        let (first, since) = self.first.get_or_insert_with(|| (schedule.units.clone(), Instant::now()));
+        plan.retain(|(action, _)| {
+            let Action::Start(unit, launched) = action else { return true };
+            let (file, desired) = (&schedule.files[&launched.hash], &schedule.units);
+            let is_reboot = since.elapsed() < DEPENDENCY_TIMEOUT && first.get(unit) == desired.get(unit);
+            !(start_order::awaits_orphan(file, desired, observed)
+                || (is_reboot && start_order::awaits_dependency(file, desired, observed)))
+        });
     }
 
     /// Provides what a unit needs to start. The error is for users.
@@ -100,8 +123,7 @@ impl Support {
                 detail.last_run = self.last_run(unit);
             } else if unit.unit_type() == UnitType::Service {
                 let (restarts, status) = systemd.restarts_and_status(unit.as_str()).await?;
-                detail.restarts = restarts;
-                detail.status = Some(status).filter(|text| is_known_status(text)).unwrap_or_default();
+                detail = Detail { restarts, ..parse_status(&status) };
             }
             self.details.insert(unit.clone(), (words.clone(), Instant::now(), detail));
         }

@@ -68,7 +68,7 @@ impl Api {
 
     /// The records for [`Excerpt::existing`].
     pub(super) async fn read_for_change(&self, names: &[UnitName]) -> Result<Excerpt, ApiError> {
-        self.read(&own_places(names)).await
+        self.read(&[own_places(names), vec![Place::all("volume-work")]].concat()).await
     }
 
     /// These units with their files, placements, states and machines.

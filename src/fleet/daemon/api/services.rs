@@ -11,13 +11,15 @@ use proa_fleet_model::{
     registry::{PREFIX, Revision},
     service::{
         certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX},
-        commands::{self, Outcome},
+        commands,
         container::{Confidential, SecretBytes},
         name::Name,
         records::{CatalogKey, SecretId, SecretRecord},
         status,
         submit::{self, MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Sealed, Submission},
+        volumes::{decisions, inventory, operations, request},
     },
+    txn::Txn,
     unit_name::{UnitName, with_default_type},
 };
 use serde::de::DeserializeOwned;
@@ -36,11 +38,12 @@ const UNENCRYPTED: &str = "authentication is not enabled on all machines, so env
      are stored unencrypted; set a cluster key with proa-key set";
 
 /// The records that tell where volumes are and which services use them.
-const VOLUMES: [&str; 6] = ["services", "versions", "replicas", "volumes", "machines", "cordons"];
+const VOLUMES: [&str; 8] =
+    ["services", "versions", "replicas", "volumes", "disks", "volume-work", "machines", "cordons"];
 /// The records that tell which services and plain units use secrets.
 const SECRETS: [&str; 5] = ["services", "versions", "secrets", "bodies", "units"];
 /// The records of all services without their replicas. Ports and routes are unique across them.
-const DEFINITIONS: [&str; 4] = ["services", "versions", "secrets", "volumes"];
+const DEFINITIONS: [&str; 5] = ["services", "versions", "secrets", "volumes", "volume-work"];
 
 /// The part of the registry that a command depends on.
 struct Scope {
@@ -53,6 +56,11 @@ impl Scope {
         let places =
             kinds.iter().map(|kind| Place::all(kind)).chain([Place::Key(CatalogKey::Submissions.into())]);
         Self { places: places.collect(), units: Vec::new() }
+    }
+
+    /// Any plain unit may use a volume.
+    fn with_plain_units() -> Self {
+        Self::of(&[&VOLUMES[..], &["units", "bodies", "schedule", "states", "metadata"]].concat())
     }
 
     fn service(name: &Name) -> Self {
@@ -81,10 +89,28 @@ impl Api {
         let report = match &route {
             ServiceRoute::List(name) => return self.list_services(name.as_ref()).await,
             ServiceRoute::Volumes => {
-                return Ok(json(
-                    StatusCode::OK,
-                    &status::volumes(&self.read(&VOLUMES.map(Place::all)).await?.cluster),
-                ));
+                return Ok(json(StatusCode::OK, &inventory::list(&self.read_all().await?.cluster)));
+            }
+            ServiceRoute::Deletable(name) => {
+                let cluster = self.read(&VOLUMES.map(Place::all)).await?.cluster;
+                return Ok(json(StatusCode::OK, &commands::deletable(cluster.catalog(), name)?));
+            }
+            ServiceRoute::Operations => {
+                let cluster = self.read(&[Place::all("volume-work")]).await?.cluster;
+                let all = cluster.catalog().operations.iter().map(|(id, it)| (id, &it.record));
+                return Ok(json(StatusCode::OK, &all.collect::<BTreeMap<_, _>>()));
+            }
+            ServiceRoute::StartOperation => {
+                return self.start_operation(user, read(request, MAX_SECRET_BYTES).await?).await;
+            }
+            ServiceRoute::CancelOperation(id) => {
+                let work = self.apply(Scope::with_plain_units(), |it, _| operations::cancel(it, *id));
+                user.change("cancel volume operation", &id.to_string(), work).await
+            }
+            ServiceRoute::RemoveVolume(name, machine) => {
+                let work =
+                    self.apply(Scope::with_plain_units(), |it, _| decisions::remove(it, name, *machine));
+                user.change("remove volume", name, work).await
             }
             ServiceRoute::Secrets => {
                 return Ok(json(
@@ -138,6 +164,18 @@ impl Api {
         Ok(json(StatusCode::OK, &report?))
     }
 
+    async fn start_operation(
+        &self,
+        user: &User,
+        request: request::Request,
+    ) -> Result<Response<Body>, ApiError> {
+        let sources: Vec<&str> = request.items.iter().map(|it| it.source.as_str()).collect();
+        let operation =
+            format!("{}{} volume", if request.dry_run { "dry run of " } else { "" }, request.kind.noun());
+        let work = self.apply(Scope::with_plain_units(), |it, _| request::start(it, &request));
+        Ok(json(StatusCode::OK, &user.change(&operation, &sources.join(" "), work).await?))
+    }
+
     fn vault(&self) -> Vault {
         Vault::new(self.store.clone(), self.config.clone())
     }
@@ -162,11 +200,11 @@ impl Api {
     }
 
     /// Decides on the current registry and commits, again if a guard fails.
-    async fn apply(
+    async fn apply<T: Clone>(
         &self,
         scope: Scope,
-        decide: impl Fn(&Cluster, Revision) -> Outcome,
-    ) -> Result<Report, ApiError> {
+        decide: impl Fn(&Cluster, Revision) -> Result<(Vec<Txn>, T), ApiError>,
+    ) -> Result<T, ApiError> {
         let mut first_report = None;
         'attempts: for _ in 0..MAX_ATTEMPTS {
             let excerpt = self.read_with_units(&scope.places, &scope.units).await?;
@@ -207,6 +245,9 @@ impl Api {
         let mut scope =
             Scope::of(&DEFINITIONS).with_units(stack.services.keys().map(|name| format!("{name}.service")));
         scope.places.push(Place::Under(format!("{PREFIX}replicas/{name}")));
+        scope.places.extend(
+            stack.services.values().any(|it| !it.spec.volumes.is_empty()).then(|| Place::all("disks")),
+        );
         let mut report = self.apply(scope, decide).await?;
         if sealed.values().any(|it| it.id.is_some()) && !self.vault().encrypts().map_err(unavailable)? {
             report.warnings.push(UNENCRYPTED.to_owned());

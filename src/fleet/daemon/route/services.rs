@@ -12,7 +12,7 @@ use proa_fleet_model::{
 use super::{Query, bad, get};
 
 /// The first path segments of these routes.
-pub const COLLECTIONS: [&str; 4] = ["services", "stacks", "volumes", "secrets"];
+pub const COLLECTIONS: [&str; 5] = ["services", "stacks", "volumes", "volume-operations", "secrets"];
 
 /// A request about services, volumes or secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,16 @@ pub enum ServiceRoute {
     Volumes,
     /// `POST /volumes/NAME/unpin[?to=MACHINE]`.
     Unpin(String, Option<MachineId>),
+    /// `GET /stacks/NAME/volumes`: those that a removal would delete.
+    Deletable(Name),
+    /// `DELETE /volumes/NAME?machine=MACHINE`.
+    RemoveVolume(String, MachineId),
+    /// `GET /volume-operations`.
+    Operations,
+    /// `POST /volume-operations`.
+    StartOperation,
+    /// `DELETE /volume-operations/ID`.
+    CancelOperation(u64),
     /// `GET /secrets`. No route returns a value.
     Secrets,
     /// `PUT /secrets/NAME`, with the value as a JSON string in base64.
@@ -59,6 +69,17 @@ pub(super) fn route(method: &Method, parts: &[&str], query: &Query) -> Result<Se
         ("GET", ["volumes"]) => ServiceRoute::Volumes,
         ("POST", ["volumes", name, "unpin"]) => {
             ServiceRoute::Unpin((*name).to_owned(), parameter(query, "to")?)
+        }
+        ("GET", ["stacks", name, "volumes"]) => ServiceRoute::Deletable(named(name)?),
+        ("DELETE", ["volumes", name]) => {
+            let machine =
+                parameter(query, "machine")?.ok_or_else(|| bad("the parameter machine is required"))?;
+            ServiceRoute::RemoveVolume((*name).to_owned(), machine)
+        }
+        ("GET", ["volume-operations"]) => ServiceRoute::Operations,
+        ("POST", ["volume-operations"]) => ServiceRoute::StartOperation,
+        ("DELETE", ["volume-operations", id]) => {
+            ServiceRoute::CancelOperation(id.parse().map_err(|_| bad("expected the number of an operation"))?)
         }
         ("GET", ["secrets"]) => ServiceRoute::Secrets,
         ("PUT", ["secrets", name]) => ServiceRoute::SetSecret(named(name)?),

@@ -39,6 +39,16 @@ impl Keyring {
         Self(self.0.clone().into_iter().filter(|(name, _)| name != NO_KEY.0).collect())
     }
 
+    /// Encrypts a local file, under a secret key if there is one.
+    pub fn encrypt(&self, context: &str, plaintext: &[u8]) -> std::io::Result<Vec<u8>> {
+        let key = self.without_public().0.into_values().next().unwrap_or(NO_KEY.1);
+        Ok(CipherKey(key).encrypt(random()?, context, plaintext))
+    }
+
+    pub fn decrypt(&self, context: &str, message: &[u8]) -> Option<Vec<u8>> {
+        self.0.values().find_map(|key| CipherKey(*key).decrypt(context, message))
+    }
+
     pub fn names(&self) -> BTreeSet<String> {
         self.0.keys().cloned().collect()
     }

@@ -5,6 +5,4 @@ pub mod health_check;
 pub mod image;
 pub mod process;
 pub mod redact;
-pub mod seed;
 pub mod variables;
-pub mod volume;

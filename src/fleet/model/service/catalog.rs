@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use proa_base::ids::MachineId;
+use proa_volume_model::disk::{Disk, Survey};
+use proa_volume_model::operation::Operation;
 use serde::de::DeserializeOwned;
 
 use super::certificates::Order;
@@ -43,6 +45,12 @@ pub struct Catalog {
     pub replicas: BTreeMap<(Name, u32), Stored<Replica>>,
     /// Volumes and pins, by ID.
     pub volumes: BTreeMap<String, Stored<VolumeRecord>>,
+    /// The machines' reports of their data.
+    pub disks: BTreeMap<MachineId, Stored<Disk>>,
+    /// Current and recent volume operations.
+    pub operations: BTreeMap<u64, Stored<Operation>>,
+    /// The sources that the machines are asked to look for.
+    pub survey: Option<Stored<Survey>>,
     /// Named secrets.
     pub secrets: BTreeMap<Name, Stored<SecretRecord>>,
     /// ACME orders, by the name of their secret.
@@ -67,6 +75,14 @@ impl Catalog {
             CatalogKey::Version(name, number) => set(&mut self.versions, (name, number), entry),
             CatalogKey::Replica(name, number) => self.set_replica((name, number), entry),
             CatalogKey::Volume(id) => set(&mut self.volumes, id, entry),
+            CatalogKey::Disk(machine) => set(&mut self.disks, machine, entry),
+            CatalogKey::Operation(id) => set(&mut self.operations, id, entry),
+            CatalogKey::Survey => {
+                let mut only = BTreeMap::new();
+                let problem = set(&mut only, (), entry);
+                self.survey = only.remove(&());
+                problem
+            }
             CatalogKey::Secret(name) => set(&mut self.secrets, name, entry),
             CatalogKey::Order(name) => set(&mut self.orders, name, entry),
             CatalogKey::Timer(unit) => set(&mut self.timers, unit, entry),
@@ -95,6 +111,12 @@ impl Catalog {
             self.replicas_on.entry(new.machine).or_default().insert(key);
         }
         problem
+    }
+
+    /// The operation in progress that concerns a source on one machine, or on any.
+    pub fn operation_on(&self, machine: Option<MachineId>, source: &str) -> Option<(u64, &Operation)> {
+        let mut all = self.operations.iter().map(|(id, it)| (*id, &it.record));
+        all.find(|(_, it)| it.is_active() && it.covers(machine, source))
     }
 
     /// One version of a service.

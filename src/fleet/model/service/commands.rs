@@ -1,19 +1,18 @@
 //! The transactions of `scale`, `rollback`, `down`, `unpin` and `secret`.
 
-use proa_base::ids::MachineId;
-
 use super::catalog::Catalog;
 use super::name::Name;
 use super::ports::Ports;
 use super::records::{CatalogKey, Cause, Phase, SecretRecord, ServiceRecord, Version, VolumeRecord};
-use super::submit::{Change, Report, check_count};
-use super::volumes::{self, Group};
-use super::{status, upkeep};
+use super::status;
+use super::submit::{Change, Report, check_count, merge};
+pub use super::volumes::decisions::unpin;
+use super::volumes::{self, operations};
 use crate::api::ApiError;
 use crate::cluster::Cluster;
 use crate::registry::Key;
-use crate::txn::{MAX_TXN_OPS, Op, Txn, delete, json, put, unchanged};
-use crate::unit_name::{UnitName, with_default_type};
+use crate::txn::{Op, Txn, delete, json, put, unchanged};
+use crate::unit_name::UnitName;
 
 /// The transactions of a command, in order, and its response.
 pub type Outcome = Result<(Vec<Txn>, Report), ApiError>;
@@ -42,11 +41,16 @@ fn existing<'a>(catalog: &'a Catalog, name: &Name) -> Result<(ServiceRecord, &'a
     record.zip(catalog.target(name)).ok_or_else(unknown)
 }
 
-/// Refuses to change the unit of a replica, unless it is in an `allowed` phase.
+/// Refuses to change the unit of a replica, unless it is in an `allowed` phase, or one whose data is being copied.
 ///
 /// # Errors
 /// 409 with the commands to use instead.
 pub fn check_unmanaged(catalog: &Catalog, unit: &UnitName, allowed: &[Phase]) -> Result<(), ApiError> {
+    let pin = volumes::pin_id(unit);
+    let mut active = catalog.operations.values().filter(|it| it.is_active());
+    if let Some(operation) = active.find(|it| it.units.contains(unit.as_str()) || it.pins.contains(&pin)) {
+        return Err(ApiError::new(409, operations::in_progress(operation)));
+    }
     let Some((service, _)) = catalog.replica(unit).filter(|(_, it)| !allowed.contains(&it.phase)) else {
         return Ok(());
     };
@@ -93,6 +97,10 @@ pub fn rollback(catalog: &Catalog, name: &Name, to: Option<u32>) -> Outcome {
     let unknown =
         || ApiError::new(404, format!("{name} has no version {number}; see fleetctl history {name}"));
     let old = catalog.version(name, number).ok_or_else(unknown)?;
+    operations::check_idle(
+        catalog,
+        old.spec.volumes.iter().chain(&target.spec.volumes).map(|it| &it.source),
+    )?;
     let submission = catalog.services[name].revision.0;
     let mut version = Version { cause: Cause::Rollback(number), submission, ..old.clone() };
     check_count(name, &version.spec, record.replicas)?;
@@ -106,7 +114,7 @@ pub fn rollback(catalog: &Catalog, name: &Name, to: Option<u32>) -> Outcome {
         vec![Change::new(name, format!("roll back to version {number}"), &[number, record.last_version + 1])];
     let warnings = volumes::writes(&target.spec).then(|| status::data_warning(name)).into_iter().collect();
     Ok((
-        vec![write_service(catalog, name, record, (!is_cancel).then_some(&version))],
+        merge(catalog, vec![write_service(catalog, name, record, (!is_cancel).then_some(&version))]),
         Report { changes, warnings },
     ))
 }
@@ -125,6 +133,22 @@ pub enum Volumes {
 /// # Errors
 /// 404 if there is neither.
 pub fn down(catalog: &Catalog, name: &Name, fate: Volumes) -> Outcome {
+    plan_down(catalog, name, fate).map(|(txns, report, _)| (merge(catalog, txns), report))
+}
+
+/// The IDs of the volumes that [`down`] would delete.
+///
+/// # Errors
+/// Those of [`down`].
+pub fn deletable(catalog: &Catalog, name: &Name) -> Result<Vec<String>, ApiError> {
+    plan_down(catalog, name, Volumes::Delete).map(|(.., deleted)| deleted)
+}
+
+fn plan_down(
+    catalog: &Catalog,
+    name: &Name,
+    fate: Volumes,
+) -> Result<(Vec<Txn>, Report, Vec<String>), ApiError> {
     let is_stack =
         catalog.services.values().any(|it| it.stack == *name) || !catalog.services.contains_key(name);
     let is_removed =
@@ -132,7 +156,9 @@ pub fn down(catalog: &Catalog, name: &Name, fate: Volumes) -> Outcome {
     let stack = if is_stack { name } else { &catalog.services[name].stack };
     let services = catalog.services.iter().filter(|(_, it)| it.stack == *stack);
     let specs: Vec<_> = services.filter_map(|(service, _)| Some(&catalog.target(service)?.spec)).collect();
-    let (mut txns, mut report) = (volumes::update_ownership(catalog, stack, &specs), Report::default());
+    // A rollback to a version from before `external: true` does not take a volume back.
+    let is_owned = |it: &VolumeRecord| it.owned && volumes::is_owned(it, &specs);
+    let (mut txns, mut report) = (volumes::update_ownership(catalog, stack, is_owned), Report::default());
     for (service, record) in catalog.services.iter().filter(|(service, _)| is_removed(service)) {
         let removing = ServiceRecord { removing: true, ..record.record.clone() };
         txns.extend((!record.removing).then(|| write_service(catalog, service, removing, None)));
@@ -149,60 +175,24 @@ pub fn down(catalog: &Catalog, name: &Name, fate: Volumes) -> Outcome {
         ));
     }
     // The location of a host directory or an external volume is kept with its data.
-    let is_deletable = |it: &VolumeRecord| it.owned && volumes::is_owned(it, &specs) && !it.deleting;
-    for (id, volume) in own.into_iter().filter(|(_, it)| fate == Volumes::Delete && is_deletable(it)) {
+    let mut deleted = Vec::new();
+    for (id, volume) in
+        own.into_iter().filter(|(_, it)| fate == Volumes::Delete && is_owned(it) && !it.deleting)
+    {
+        operations::check_idle(catalog, [&volume.source])?;
         match volumes::users(catalog, id).find(|user| !is_removed(user)) {
             Some(user) => report.warnings.push(format!("the volume {id} is kept, because {user} uses it")),
             None => {
-                let key = Key::from(CatalogKey::Volume(id.clone()));
-                let ops =
-                    vec![put(&key, json(&VolumeRecord { deleting: true, ..volume.record.clone() }), None)];
-                txns.push(Txn { guards: vec![unchanged(&key, Some(volume.revision))], ops });
+                txns.push(volumes::write(
+                    catalog,
+                    id,
+                    Some(&VolumeRecord { deleting: true, ..volume.record.clone() }),
+                ));
+                deleted.push(id.clone());
             }
         }
     }
-    Ok((txns, report))
-}
-
-/// Forgets where the data of a service, a unit or a volume is, or declares that it is on `to` now.
-///
-/// # Errors
-/// 404 if nothing of that name is pinned. 409 if the data's machine is available and `to` is not given.
-pub fn unpin(cluster: &Cluster, name: &str, to: Option<MachineId>) -> Outcome {
-    let catalog = cluster.catalog();
-    let service = catalog.services.iter().find(|(service, _)| service.as_str() == name);
-    let group =
-        service.and_then(|(name, it)| Some(Group::of(catalog, name, &it.stack, &catalog.target(name)?.spec)));
-    let unit_pin = with_default_type(name).parse().ok().map(|unit| volumes::pin_id(&unit));
-    let named =
-        || catalog.volumes.iter().filter(|(id, _)| *id == name || Some(*id) == unit_pin.as_ref()).collect();
-    let pins = group.map_or_else(named, |group| group.pins(catalog));
-    if pins.is_empty() {
-        return Err(ApiError::new(404, format!("{name} is not pinned; see fleetctl list-volumes")));
-    }
-    let (mut ops, mut report) = (Vec::new(), Report::default());
-    for (id, pin) in pins.into_iter().filter(|(_, pin)| Some(pin.machine) != to) {
-        let (key, machine) = (Key::from(CatalogKey::Volume(id.clone())), pin.machine.short());
-        let is_available = cluster.machines().contains_key(&pin.machine) && !cluster.is_draining(pin.machine);
-        let is_here = |user: &Name| catalog.replicas_of(user).any(|(_, it)| it.phase != Phase::Stopping);
-        let is_used = volumes::users(catalog, id).any(is_here)
-            || pin.source.parse().is_ok_and(|unit| cluster.machines_of(&unit).next().is_some());
-        if to.is_none() && is_available && is_used {
-            let text = format!(
-                "{name} runs with its data on machine {machine}; to move it anyway, add --to MACHINE"
-            );
-            return Err(ApiError::new(409, text));
-        }
-        ops.push(match to.filter(|_| !pin.deleting && !pin.per_machine) {
-            Some(machine) => put(&key, json(&VolumeRecord { machine, ..pin.record.clone() }), None),
-            None => delete(&key),
-        });
-        ops.extend(pin.deleting.then(|| delete(&Key::Unit(upkeep::removal_unit(id)))));
-        report
-            .warnings
-            .push(format!("the data of {} stays on machine {machine} and is not copied", pin.source));
-    }
-    Ok((ops.chunks(MAX_TXN_OPS).map(|ops| Txn { guards: Vec::new(), ops: ops.to_vec() }).collect(), report))
+    Ok((txns, report, deleted))
 }
 
 /// Gives a secret a new value. The planner then rolls its users.

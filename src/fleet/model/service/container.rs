@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 pub use proa_base::secret::SecretBytes;
+pub use proa_volume_model::seed::{Permissions, ShippedFile};
+use proa_volume_model::source::{self, Backing};
 use serde::{Deserialize, Serialize};
 
 use super::{is_default, name::Name, network::Network};
@@ -11,10 +13,8 @@ use super::{is_default, name::Name, network::Network};
 pub const SECRETS_DIRECTORY: &str = "/run/fleet/secrets";
 /// The file among a unit's secrets that holds its [`Confidential`] as JSON. It is absent if that is empty.
 pub const CONFIDENTIAL_FILE: &str = "_container";
-/// The parent of each stack's data directories, for bind mounts with a relative source.
-pub const STACKS_DIRECTORY: &str = "/var/lib/proa/stacks";
 /// The limit for the environment and files of one service. Each version is stored whole.
-pub const MAX_CONFIDENTIAL_BYTES: usize = 8 << 20;
+pub const MAX_CONFIDENTIAL_BYTES: usize = proa_volume_model::seed::MAX_BYTES;
 
 /// systemd status text of a replica whose container runs but has not been healthy yet.
 pub const STATUS_STARTING: &str = "starting";
@@ -24,8 +24,13 @@ pub const STATUS_HEALTHY: &str = "healthy";
 pub const STATUS_UNHEALTHY: &str = "unhealthy";
 /// Status text of a replica that is pulling its image.
 pub const STATUS_PULLING: &str = "pulling";
-/// Start of the status text after `fleet-container pull`. The image reference to run follows.
+/// Start of the status text after `fleet-container pull`. The image reference to run follows, and then
+/// [`STATUS_VOLUMES`] if the image declares any.
 pub const STATUS_PULLED: &str = "pulled ";
+/// Start of the image's volumes as JSON. The agent removes this part, which an earlier leader would misread.
+pub const STATUS_VOLUMES: &str = " with volumes ";
+/// Start of the status text of a replica that cannot use its data. The reason follows.
+pub const STATUS_WAITING: &str = "waiting: ";
 
 /// The public part of a container's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +53,19 @@ pub struct Container {
     /// The time between the stop signal and SIGKILL; 10 s if absent.
     #[serde(skip_serializing_if = "is_default")]
     pub stop_timeout_ms: Option<u64>,
+}
+
+impl Container {
+    /// Whether it writes to data on its machine, and so has one replica there.
+    pub fn writes_data(&self) -> bool {
+        self.mounts.iter().filter(|it| !it.options.iter().any(|it| it == "ro")).any(|mount| {
+            match &mount.source {
+                MountSource::Volume { create, .. } => Backing::of(create.as_deref()) != Backing::None,
+                MountSource::Host { path, .. } => !source::is_system(path),
+                MountSource::Shipped(_) | MountSource::Secret(..) => false,
+            }
+        })
+    }
 }
 
 /// The rule for resolving an image's tag.
@@ -120,7 +138,7 @@ pub enum MountSource {
         /// Creates a directory if the path does not exist.
         create: bool,
         /// A path in [`Confidential::files`] whose content is copied into the directory; see
-        /// [`crate::runtime::seed`].
+        /// [`proa_volume_model::seed`].
         #[serde(default, skip_serializing_if = "is_default")]
         seed: Option<String>,
     },
@@ -128,17 +146,6 @@ pub enum MountSource {
     Shipped(String),
     /// A secret of `fleetctl secret set`.
     Secret(Name, Permissions),
-}
-
-/// The owner and mode of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Permissions {
-    /// The user ID.
-    pub uid: u32,
-    /// The group ID.
-    pub gid: u32,
-    /// The permission bits.
-    pub mode: u32,
 }
 
 /// The part of a container's configuration that may contain credentials. Commands and labels are here
@@ -178,15 +185,6 @@ pub struct HealthCheck {
     pub retries: Option<u32>,
 }
 
-/// A file or directory that travels with a service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShippedFile {
-    /// The content; `None` for a directory.
-    pub content: Option<SecretBytes>,
-    /// The owner and mode in the container.
-    pub permissions: Permissions,
-}
-
 /// The public input of `fleet-container run`, which reads it from the replica's unit file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
@@ -203,6 +201,9 @@ pub struct Instance {
     /// under that name, so it must not change for the units of earlier releases either.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stateful: bool,
+    /// The services that must be healthy before it starts after a reboot.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub after: Vec<Name>,
     /// The container, with the resolved image reference.
     #[serde(flatten)]
     pub container: Container,

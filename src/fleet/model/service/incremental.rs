@@ -13,7 +13,7 @@ use super::placement::{MachineIndex, Machines};
 use super::plan::{Context, Inputs, Memory, Step, guarded};
 use super::records::{CatalogKey, replica_key, unit_name};
 use super::spec::{Attribute, Spec};
-use super::{is_default, upkeep};
+use super::{is_default, upkeep, volumes};
 use crate::cluster::{Cluster, remove_member};
 use crate::glob::Glob;
 use crate::registry::{Key, Millis, Revision};
@@ -44,6 +44,8 @@ pub(crate) struct Services {
     is_upkeep_due: bool,
     /// Whether the last upkeep found a volume that is being deleted.
     is_deleting: bool,
+    /// Whether the last upkeep found a volume operation in progress.
+    has_operation: bool,
     /// Whether the last upkeep found unreadable records.
     had_garbage: bool,
 }
@@ -70,6 +72,7 @@ impl Services {
 
     /// Marks everything that depends on a key. Call it before and after the key changes.
     pub fn invalidate(&mut self, cluster: &Cluster, key: &Key) {
+        self.is_upkeep_due |= self.has_operation;
         match key {
             Key::Unit(unit) | Key::State(unit, _) => {
                 self.dirty.extend(
@@ -102,7 +105,13 @@ impl Services {
     fn invalidate_catalog(&mut self, cluster: &Cluster, key: &CatalogKey) {
         let catalog = cluster.catalog();
         match key {
-            CatalogKey::Service(name) => drop(self.dirty.insert(name.clone())),
+            CatalogKey::Service(name) => {
+                self.dirty.insert(name.clone());
+                self.is_upkeep_due |= catalog.versions_of(name).any(|(_, it)| volumes::has_data(&it.spec));
+            }
+            CatalogKey::Disk(id) => {
+                self.dirty.extend(catalog.replicas_on.get(id).into_iter().flatten().map(|key| key.0.clone()));
+            }
             CatalogKey::Replica(name, number) => {
                 self.dirty.insert(name.clone());
                 self.index.stale.extend(catalog.replicas.get(&(name.clone(), *number)).map(|it| it.machine));
@@ -112,9 +121,9 @@ impl Services {
                 self.dirty.insert(name.clone());
                 self.index.stale.extend(catalog.replicas_of(name).map(|(_, it)| it.machine));
             }
-            CatalogKey::Volume(_) => self.notify(&Topic::Volumes),
+            CatalogKey::Volume(_) | CatalogKey::Operation(_) => self.notify(&Topic::Volumes),
             CatalogKey::Secret(_) => self.notify(&Topic::Secrets),
-            CatalogKey::Envelope(_) | CatalogKey::Timer(_) => {}
+            CatalogKey::Envelope(_) | CatalogKey::Timer(_) | CatalogKey::Survey => {}
             CatalogKey::Order(_) | CatalogKey::Lock(_) | CatalogKey::Submissions => return,
         }
         self.is_upkeep_due |=
@@ -186,6 +195,7 @@ impl Services {
         let steps = upkeep::steps(cluster);
         self.is_upkeep_due = !steps.is_empty();
         self.is_deleting = cluster.catalog().volumes.values().any(|volume| volume.deleting);
+        self.has_operation = cluster.catalog().operations.values().any(|it| it.is_active());
         self.had_garbage = has_garbage;
         steps
     }
@@ -197,7 +207,7 @@ fn topics(context: &Context, name: &Name) -> Option<Vec<Topic>> {
     let record = catalog.services.get(name)?;
     let specs = || catalog.versions_of(name).map(|(_, version)| &version.spec);
     let any = |has: fn(&Spec) -> bool| specs().any(has);
-    let (has_searched, has_volumes) = (context.inputs.has_searched.get(), any(|it| !it.volumes.is_empty()));
+    let (has_searched, has_volumes) = (context.inputs.has_searched.get(), any(volumes::has_data));
     // Services that share a volume share their constraints too.
     let is_polling = context.inputs.is_polling.get()
         || context.memory.is_backing_off(name, context.now)

@@ -20,6 +20,7 @@ pub mod records;
 mod rollout;
 pub mod route;
 pub mod spec;
+pub mod start_order;
 pub mod status;
 pub mod submit;
 mod template;

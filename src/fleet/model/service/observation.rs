@@ -3,9 +3,11 @@
 use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
-use super::container::{STATUS_PULLED, STATUS_PULLING, STATUS_STARTING, STATUS_UNHEALTHY};
+use super::container::{
+    STATUS_PULLED, STATUS_PULLING, STATUS_STARTING, STATUS_UNHEALTHY, STATUS_VOLUMES, STATUS_WAITING,
+};
 use crate::cluster::Cluster;
-use crate::registry::{DesiredState, StateRecord, UnitRecord};
+use crate::registry::{DesiredState, Detail, StateRecord, UnitRecord};
 use crate::unit_name::UnitName;
 
 /// The condition of a unit on one machine.
@@ -67,16 +69,36 @@ impl<'a> Observation<'a> {
         self.state.map_or(0, |state| state.detail.restarts)
     }
 
+    /// Whether its main process runs.
+    pub fn is_executing(&self) -> bool {
+        self.state.is_some_and(|it| matches!(it.sub.as_str(), "start" | "running"))
+            && self.waiting().is_none()
+    }
+
+    /// The reason why its machine does not give it its data.
+    pub fn waiting(&self) -> Option<&'a str> {
+        self.state?.detail.status.strip_prefix(STATUS_WAITING)
+    }
+
     /// The image reference that a pull has resolved.
     pub fn pulled(&self) -> Option<&'a str> {
         self.state?.detail.status.strip_prefix(STATUS_PULLED).filter(|_| self.health == Health::Exited)
     }
 }
 
-/// Whether a unit's status text has a meaning here. Others are not reported, because they may change often.
-pub fn is_known_status(text: &str) -> bool {
-    [STATUS_PULLING, STATUS_STARTING, STATUS_UNHEALTHY].contains(&text)
-        || (text.starts_with(STATUS_PULLED) && text.len() <= 1024)
+/// The part of a unit's status text that has a meaning here. Others are not reported, because they may change often.
+pub fn parse_status(text: &str) -> Detail {
+    const MAX_BYTES: usize = 4096;
+    let is_pull = text.starts_with(STATUS_PULLED);
+    let is_known = is_pull
+        || text.starts_with(STATUS_WAITING)
+        || [STATUS_PULLING, STATUS_STARTING, STATUS_UNHEALTHY].contains(&text);
+    if !is_known || text.len() > MAX_BYTES {
+        return Detail::default();
+    }
+    let (status, volumes) = text.split_once(STATUS_VOLUMES).filter(|_| is_pull).unwrap_or((text, "[]"));
+    let image_volumes = serde_json::from_str(volumes).ok().filter(|_| is_pull);
+    Detail { status: status.to_owned(), image_volumes, ..Detail::default() }
 }
 
 fn health(record: &UnitRecord, state: &StateRecord) -> Health {

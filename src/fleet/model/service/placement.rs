@@ -6,6 +6,7 @@ use proa_base::ids::MachineId;
 
 use super::records::Phase;
 use super::spec::{Attribute, Constraint, Placement, Resources};
+use super::volumes::site::Site;
 use crate::cluster::Cluster;
 use crate::glob::Glob;
 use crate::registry::Host;
@@ -18,6 +19,8 @@ pub(super) enum Unfit {
     Unsupported,
     #[error("no machine meets the constraint {0}")]
     Constraint(String),
+    #[error("every eligible machine lacks its data or has an old copy; see fleetctl list-volumes")]
+    Data,
     #[error("every eligible machine is cordoned or degraded")]
     Closed,
     #[error("every eligible machine already has the maximum of {0} per machine")]
@@ -68,6 +71,7 @@ pub(super) struct Request<'a> {
     /// That replica's reservation, if it stops first.
     pub freed: Option<Resources>,
     pub avoided: &'a [MachineId],
+    pub site: &'a Site,
 }
 
 impl Machine {
@@ -197,6 +201,9 @@ impl<'a> Machines<'a> {
     fn fits(&self, id: MachineId, machine: &Machine, request: &Request) -> Result<(), Unfit> {
         let Placement { constraints, max_per_machine, reserve, .. } = request.placement;
         self.check(id, constraints.iter().chain(request.shared.iter().copied()))?;
+        if !request.site.allows(id) {
+            return Err(Unfit::Data);
+        }
         if self.cluster.degradation(id).is_some() || (request.only.is_none() && !self.is_open(id)) {
             return Err(Unfit::Closed);
         }
@@ -220,6 +227,30 @@ impl<'a> Machines<'a> {
         }
         if request.avoided.contains(&id) { Err(Unfit::Failed) } else { Ok(()) }
     }
+}
+
+/// Checks that one machine could take a replica now. The error is for users.
+pub(super) fn check_target(cluster: &Cluster, placement: &Placement, id: MachineId) -> Result<(), String> {
+    let (mut index, none) =
+        (MachineIndex { stale: [id].into(), ..MachineIndex::default() }, &BTreeMap::new());
+    let (site, only) = (&Site::default(), Some(id));
+    let request = Request {
+        placement,
+        shared: &[],
+        only,
+        siblings: none,
+        present: none,
+        home: None,
+        freed: None,
+        avoided: &[],
+        site,
+    };
+    Machines::new(cluster, &mut index, Search::Pruned).choose(&request).map(drop).map_err(|unfit| match unfit
+    {
+        Unfit::Constraint(constraint) => format!("it requires {constraint}"),
+        Unfit::Resources(amount) => format!("it needs {amount} unreserved"),
+        _ => "that machine is degraded".to_owned(),
+    })
 }
 
 fn describe(constraint: &Constraint) -> String {

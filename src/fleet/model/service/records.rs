@@ -6,12 +6,15 @@
 //! | `versions/<service>/<number>` | [`Version`] | API and engine |
 //! | `replicas/<service>/<number>` | [`Replica`] | engine |
 //! | `volumes/<id>` | [`VolumeRecord`] | engine and API |
+//! | `disks/<machine>` | [`proa_volume_model::disk::Disk`] | proad, engine and API |
+//! | `volume-work/<number>` | [`proa_volume_model::operation::Operation`] | API and engine |
+//! | `volume-work/survey` | [`proa_volume_model::disk::Survey`] | engine |
 //! | `secrets/<name>` | [`SecretRecord`] | API |
 //! | `envelopes/<id>` | the encrypted key of one secret value | API |
 //! | `orders/<secret>` | [`super::certificates::Order`] | netd |
 //! | `locks/<name>` | the holder, under its machine's lease | agent |
 //! | `timers/<unit>` | the time of the last run | engine |
-//! | `submissions` | empty; its revision serializes `fleetctl up` | API |
+//! | `submissions` | unused; its revision serializes deploys and decisions about volumes | API and engine |
 //!
 //! Earlier releases log these keys as unreadable and otherwise ignore them.
 
@@ -21,7 +24,7 @@ use std::fmt;
 use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
-use super::{certificates::Certificate, is_default, name::Name, network::Network, spec::Spec};
+use super::{certificates::Certificate, is_default, name::Name, network::Network, spec::Spec, spec::Volume};
 use crate::registry::Key;
 use crate::unit_name::UnitName;
 
@@ -36,6 +39,9 @@ pub enum CatalogKey {
     Version(Name, u32),
     Replica(Name, u32),
     Volume(String),
+    Disk(MachineId),
+    Operation(u64),
+    Survey,
     Secret(Name),
     Envelope(SecretId),
     Order(Name),
@@ -51,6 +57,9 @@ impl CatalogKey {
             ["versions", name, number] => Self::Version(name.parse().ok()?, number.parse().ok()?),
             ["replicas", name, number] => Self::Replica(name.parse().ok()?, number.parse().ok()?),
             ["volumes", id @ ..] => Self::Volume(id.join("/")),
+            ["disks", machine] => Self::Disk(machine.parse().ok()?),
+            ["volume-work", "survey"] => Self::Survey,
+            ["volume-work", id] => Self::Operation(id.parse().ok()?),
             ["secrets", name] => Self::Secret(name.parse().ok()?),
             ["envelopes", id] => Self::Envelope(id.parse().ok()?),
             ["orders", name] => Self::Order(name.parse().ok()?),
@@ -69,6 +78,9 @@ impl fmt::Display for CatalogKey {
             Self::Version(name, number) => write!(f, "versions/{name}/{number}"),
             Self::Replica(name, number) => write!(f, "replicas/{name}/{number}"),
             Self::Volume(id) => write!(f, "volumes/{id}"),
+            Self::Disk(machine) => write!(f, "disks/{machine}"),
+            Self::Operation(id) => write!(f, "volume-work/{id}"),
+            Self::Survey => f.write_str("volume-work/survey"),
             Self::Secret(name) => write!(f, "secrets/{name}"),
             Self::Envelope(id) => write!(f, "envelopes/{id}"),
             Self::Order(name) => write!(f, "orders/{name}"),
@@ -169,7 +181,7 @@ pub struct Failure {
     pub wrote_data: bool,
 }
 
-/// One version of a service. Only `image` is ever modified, once.
+/// One version of a service. Only what the first pull tells about its image is added later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Version {
@@ -181,6 +193,12 @@ pub struct Version {
     pub secrets: BTreeMap<Name, SecretId>,
     /// The image reference that the first pull resolved.
     pub image: Option<String>,
+    /// The paths that the image declares with `VOLUME`. `spec` mounts those that are kept.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_volumes: Vec<String>,
+    /// Whether a pull has reported them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inspected: bool,
     /// The cause of the version.
     pub cause: Cause,
     /// A store revision that the versions of one command have in common.
@@ -268,6 +286,24 @@ pub struct VolumeRecord {
     /// Its deletion has been requested.
     #[serde(default, skip_serializing_if = "is_default")]
     pub deleting: bool,
+    /// For a relative directory, a hash of its use, by which a renamed project is recognized.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub purpose: Option<String>,
+}
+
+impl VolumeRecord {
+    pub(crate) fn new(machine: MachineId, stack: &Name, volume: &Volume) -> Self {
+        let (stack, source) = (Some(stack.clone()), volume.source.clone());
+        Self {
+            machine,
+            stack,
+            source,
+            owned: volume.owned,
+            per_machine: false,
+            deleting: false,
+            purpose: None,
+        }
+    }
 }
 
 /// The current value of a named secret.

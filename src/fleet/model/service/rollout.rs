@@ -2,6 +2,7 @@
 //!
 //! A slot has one current replica and at most one replacement, besides replicas that are stopping.
 
+mod pins;
 mod progress;
 mod replacement;
 mod writes;
@@ -33,6 +34,8 @@ pub(super) struct Rollout<'p, 'a> {
     /// The conditions of the replicas that existed before this plan.
     observations: BTreeMap<u32, Observation<'a>>,
     writes: Writes,
+    /// Whether this plan has added volumes to a version, which it must therefore not place.
+    is_version_stale: bool,
 }
 
 impl<'p, 'a> Rollout<'p, 'a> {
@@ -51,10 +54,20 @@ impl<'p, 'a> Rollout<'p, 'a> {
         }
         let is_needed = |key: &CatalogKey| {
             matches!(key, CatalogKey::Replica(service, _) if service == name)
-                || (has_volumes && matches!(key, CatalogKey::Volume(_)))
+                || (has_volumes && matches!(key, CatalogKey::Volume(_) | CatalogKey::Operation(_)))
         };
         let (record, writes) = (ServiceRecord { waiting: None, ..stored.record.clone() }, Writes::default());
-        let rollout = Self { context, catalog, name, stored, record, replicas, observations, writes };
+        let rollout = Self {
+            context,
+            catalog,
+            name,
+            stored,
+            record,
+            replicas,
+            observations,
+            writes,
+            is_version_stale: false,
+        };
         (!catalog.unreadable.iter().any(is_needed)).then_some(rollout)
     }
 
@@ -64,10 +77,11 @@ impl<'p, 'a> Rollout<'p, 'a> {
             self.context.inputs.is_polling.set(true);
         } else if self.record.removing {
             self.live().into_iter().for_each(|number| self.stop(number, "the service is being removed"));
-        } else if !self.deploy_changed_secrets() {
+        } else if !self.deploy_changed_secrets() && !self.adopt_image_volumes() {
             self.detect_failure();
+            self.yield_to_operations();
             self.advance();
-            let is_complete = self.fill_and_replace();
+            let is_complete = !self.is_version_stale && self.fill_and_replace();
             if is_complete && self.record.is_deploying() {
                 self.log(format!("version {} is deployed", self.record.target));
                 self.record.previous = self.record.stable.replace(self.record.target);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{Confidential, Container};
+use super::container::{Confidential, Container, Mount};
 use super::name::Name;
 use super::network::Network;
 
@@ -55,6 +55,16 @@ pub struct Spec {
     pub secrets: BTreeSet<Name>,
     /// Networks, DNS names and published ports.
     pub network: Network,
+}
+
+impl Spec {
+    /// The mounts of its container.
+    pub fn mounts(&self) -> &[Mount] {
+        match &self.workload {
+            Workload::Container(container) => &container.mounts,
+            Workload::Unit(_) => &[],
+        }
+    }
 }
 
 /// The program that a replica runs.

@@ -44,6 +44,9 @@ pub struct ServiceStatus {
     pub replicas: Vec<ReplicaStatus>,
     /// Its versions, oldest first.
     pub history: Vec<VersionStatus>,
+    /// The fate of the image's volumes that its file does not mount.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// One HTTP route.
@@ -164,6 +167,12 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord) -> Option<Ser
     let replicas: Vec<ReplicaStatus> = replicas.collect();
     let machines: BTreeSet<&String> = replicas.iter().map(|it| &it.machine).collect();
     let desired = if spec.global { machines.len() as u32 } else { record.replicas };
+    let blocked =
+        catalog.replicas_of(name).filter(|(_, it)| it.phase != Phase::Stopping).find_map(|(number, it)| {
+            let reason = Observation::of(cluster, &unit_name(name, number), it.machine).waiting()?;
+            Some(Waiting::Placement(format!("on machine {}, {reason}", it.machine.short())))
+        });
+    let record = &ServiceRecord { waiting: record.waiting.clone().or(blocked), ..record.clone() };
     let state = match catalog.changed_secrets(name) {
         Some(_) if !record.removing => State::Updating,
         Some(_) | None => state(record, &replicas, desired),
@@ -187,6 +196,7 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord) -> Option<Ser
         waiting: record.waiting.clone(),
         failure: record.failure.clone(),
         replicas,
+        notes: volumes::image::notes(catalog.target(name)?, &record.stack, name),
         history: catalog.versions_of(name).map(version).collect(),
     })
 }
@@ -238,37 +248,6 @@ fn version((number, version): (u32, &Version)) -> VersionStatus {
     };
     let image = version.image.clone().or_else(|| template::image(&version.spec).map(|(image, _)| image));
     VersionStatus { version: number, cause, image }
-}
-
-/// One volume, data directory or pinned unit.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct VolumeStatus {
-    /// The ID that `fleetctl unpin` accepts.
-    pub name: String,
-    /// The stack that first used it.
-    pub stack: Option<Name>,
-    /// The ID of the machine that has the data.
-    pub machine: String,
-    /// Whether that machine is up.
-    pub available: bool,
-    /// Whether it is being deleted.
-    pub deleting: bool,
-    /// The services that use it.
-    pub users: Vec<String>,
-}
-
-/// All volumes.
-pub fn volumes(cluster: &Cluster) -> Vec<VolumeStatus> {
-    let all = cluster.catalog().volumes.iter().map(|(id, volume)| VolumeStatus {
-        name: id.clone(),
-        stack: volume.stack.clone(),
-        machine: volume.machine.to_string(),
-        available: cluster.machines().contains_key(&volume.machine),
-        deleting: volume.deleting,
-        users: volumes::users(cluster.catalog(), id).map(Name::to_string).collect(),
-    });
-    all.collect()
 }
 
 /// One secret, without its value.

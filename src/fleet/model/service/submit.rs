@@ -58,6 +58,8 @@ pub struct Options {
     pub force_recreate: bool,
     /// Removes the stack's services that the submission lacks.
     pub remove_orphans: bool,
+    /// Starts relative directories empty even if they look like those of a renamed project.
+    pub new_volumes: bool,
     /// Services that the file has but its profiles disable. They are not orphans.
     pub inactive: Vec<Name>,
 }
@@ -163,7 +165,10 @@ pub(super) fn check_count(name: &Name, spec: &Spec, count: u32) -> Result<(), Ap
     let reason = match spec.volumes.iter().find(|volume| !volume.read_only) {
         _ if count > MAX_REPLICAS => format!("at most {MAX_REPLICAS} are allowed"),
         Some(volume) if count > 1 && !spec.global => {
-            format!("it writes to the volume {}, so it can have only one", volume.source)
+            format!(
+                "it writes to the volume {}, so it can have only one; use tmpfs for temporary files",
+                volume.source
+            )
         }
         Some(_) | None => return Ok(()),
     };
@@ -198,7 +203,7 @@ pub fn submit(
     let mut report = Report::default();
     let (mut txns, removed) = orphans(catalog, submission, &mut report)?;
     let specs: Vec<&Spec> = stack.services.values().map(|it| &it.spec).collect();
-    txns.extend(volumes::update_ownership(catalog, &stack.name, &specs));
+    txns.extend(volumes::update_ownership(catalog, &stack.name, |it| volumes::is_owned(it, &specs)));
     let mut ports = Ports::of(catalog, stack, &removed);
     for name in dependency_order(stack)? {
         let conflict = |reason: String| ApiError::new(409, format!("service {name}: {reason}"));
@@ -216,8 +221,14 @@ pub fn submit(
         if sealed.id.is_some() && sealed.envelope.is_none() && !is_referenced && !options.dry_run {
             return Err(conflict("it was modified concurrently; try again".to_owned()));
         }
-        let (confidential, submission) = (sealed.id.clone(), read_at.0);
-        let mut version = Version { spec, confidential, secrets, image: None, cause: Cause::Up, submission };
+        let confidential = sealed.id.clone();
+        let mut version =
+            Version { spec, confidential, secrets, submission: read_at.0, ..Version::default() };
+        if let Some(old) = catalog.target(name) {
+            let count = definition.replicas.unwrap_or(catalog.services[name].replicas);
+            volumes::image::inherit(&mut version, old, (&stack.name, name), count);
+        }
+        report.warnings.extend(volumes::deploy::check(catalog, submission, name, &version.spec)?);
         let (txn, mut change) = update(catalog, stack, name, &mut version, &sealed, options)?;
         if options.dry_run {
             change.unit = UnitFile::of_checked(template::workload(&stack.name, name, &version, 1)).text();
@@ -315,6 +326,7 @@ fn reason_to_deploy(
     let pulls = image.as_ref().is_some_and(|(_, policy)| options.pull || *policy == PullPolicy::Always);
     if !pulls && !has_failed && image == template::image(&target.spec) {
         version.image.clone_from(&target.image);
+        version.inspected = target.inspected;
     }
     if !changed.is_empty() {
         Some(format!("update ({})", changed.join(", ")))
@@ -384,7 +396,7 @@ fn orphans<'a>(
 
 /// Merges transactions as far as the store allows. The first fails if another submission came in between,
 /// which may have taken the same ports.
-fn merge(catalog: &Catalog, txns: Vec<Txn>) -> Vec<Txn> {
+pub(super) fn merge(catalog: &Catalog, txns: Vec<Txn>) -> Vec<Txn> {
     if txns.is_empty() {
         return txns;
     }
@@ -398,8 +410,7 @@ fn merge(catalog: &Catalog, txns: Vec<Txn>) -> Vec<Txn> {
         let last = merged.last_mut().expect("it starts with one");
         let count = (last.ops.len() + txn.ops.len()).max(last.guards.len() + txn.guards.len());
         if count <= MAX_TXN_OPS && bytes(last) + bytes(&txn) <= MAX_TXN_BYTES {
-            last.guards.extend(txn.guards);
-            last.ops.extend(txn.ops);
+            last.append(txn);
         } else {
             merged.push(txn);
         }

@@ -5,7 +5,7 @@ use super::container_unit::{self, option};
 use super::name::Name;
 use super::records::{Phase, Replica, Version};
 use super::route::Route;
-use super::spec::{Spec, Workload};
+use super::spec::{Condition, Spec, Workload};
 use crate::requirements::SECTION;
 use crate::unit_file::{UnitFile, UnitOption};
 
@@ -71,6 +71,13 @@ fn instance(stack: &Name, service: &Name, version: &Version, slot: u32) -> Insta
         slot,
         job: *job,
         stateful: !version.spec.volumes.is_empty(),
+        after: version
+            .spec
+            .depends_on
+            .iter()
+            .filter(|(_, it)| **it == Condition::Ready)
+            .map(|(name, _)| name.clone())
+            .collect(),
         container,
         network: network.clone(),
     }

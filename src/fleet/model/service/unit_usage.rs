@@ -99,6 +99,23 @@ pub(crate) fn local_data(file: &UnitFile) -> Option<String> {
     Usage::of(file).written.pop_first()
 }
 
+/// The volumes and directories that a plain unit writes to, unless only its machine can expand their names.
+pub(crate) fn sources(name: &UnitName, file: &UnitFile) -> Vec<String> {
+    let specifiers = [
+        ("%i", name.instance().unwrap_or_default()),
+        ("%p", name.prefix()),
+        ("%n", name.as_str()),
+        ("%N", name.stem()),
+    ];
+    let expand = |text: String| {
+        specifiers
+            .iter()
+            .fold(text.trim_end_matches('/').to_owned(), |text, (key, value)| text.replace(key, value))
+    };
+    let sources = Usage::of(file).written.into_iter().map(expand);
+    sources.filter(|it| !it.contains(['%', '$']) && proa_volume_model::source::check(it).is_ok()).collect()
+}
+
 /// The warnings of `fleetctl start` and `load` about a plain unit.
 pub fn warnings(name: &UnitName, file: &UnitFile) -> Vec<String> {
     let Ok(asks) = Requirements::of(name, file) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! The leader's work besides rollouts: volume deletion, unused secrets, restarts for changed secrets, and the
+//! The leader's work besides rollouts: volume operations and deletion, unused secrets, restarts for changed secrets, and the
 //! last runs of timers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,9 @@ pub(super) fn steps(cluster: &Cluster) -> Vec<Step> {
     let deleting = cluster.catalog().volumes.iter().filter(|(_, volume)| volume.deleting);
     let mut steps: Vec<Step> =
         deleting.filter_map(|(id, volume)| delete_volume(cluster, id, volume)).collect();
+    steps.extend(volumes::operations::steps(cluster));
+    steps.extend(volumes::reports::survey(cluster.catalog()));
+    steps.extend(volumes::reports::supersede(cluster));
     steps.extend(restarts(cluster));
     let ops = timers(cluster).into_iter().chain(unused_envelopes(cluster)).take(MAX_TXN_OPS).collect();
     steps.push(Step { txn: Txn { guards: Vec::new(), ops }, events: Vec::new() });
@@ -58,7 +61,15 @@ fn delete_volume(cluster: &Cluster, id: &str, volume: &Stored<VolumeRecord>) -> 
             (txn::create_unit(&unit, volume.revision, &file, DesiredState::Launched), "deleting")
         }
         Some(_) if Observation::of(cluster, &unit, volume.machine).health != Health::Exited => return None,
-        Some(_) => (Txn { guards: Vec::new(), ops: vec![delete(&key), delete(&Key::Unit(unit))] }, "deleted"),
+        Some(_) => {
+            let mut txn = Txn { guards: Vec::new(), ops: vec![delete(&key), delete(&Key::Unit(unit))] };
+            // The machine's next report would say the same, unless it fails first.
+            if let Some(mut disk) = catalog.disks.get(&volume.machine).map(|it| it.record.clone()) {
+                disk.copies.retain(|path, _| !proa_volume_model::source::contains(&volume.source, path));
+                txn.append(volumes::reports::publish(catalog, volume.machine, &disk));
+            }
+            (txn, "deleted")
+        }
     };
     txn.guards.push(unchanged(&key, Some(volume.revision)));
     Some(Step { txn, events: vec![format!("{verb} volume {id} on machine {}", volume.machine.short())] })

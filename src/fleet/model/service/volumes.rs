@@ -1,24 +1,79 @@
-//! Volumes pin services: the machine that first uses a volume has its data.
+//! Volumes in the registry: the pins that tie services to machines, and the transactions that carry out the rules of
+//! [`proa_volume_model`].
 //!
-//! A named volume is the same in all stacks. A path identifies data only within its stack, because two
-//! stacks may well use `/data` on different machines.
+//! A named volume is the same in all stacks. A path has a pin for each stack, because constraints may put two stacks
+//! that use `/data` on different machines.
+
+pub mod decisions;
+pub(super) mod deploy;
+pub mod image;
+pub mod inventory;
+pub mod operations;
+pub mod reports;
+pub mod request;
+pub mod restore;
+pub(super) mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use proa_base::ids::MachineId;
+use proa_volume_model::source::{self, overlap};
 
 use super::catalog::{Catalog, Stored};
+use super::container::MountSource;
 use super::name::Name;
 use super::records::{CatalogKey, Phase, VolumeRecord};
-use super::spec::{Constraint, Spec, Volume};
+use super::spec::{Constraint, Spec, Volume, Workload};
 use crate::cluster::Cluster;
-use crate::txn::{Txn, json, put, unchanged};
+use crate::txn::{Txn, delete, json, put, unchanged};
 use crate::unit_name::UnitName;
 
 /// The ID of a stack's volume in the registry.
 pub(super) fn id(stack: &Name, volume: &Volume) -> String {
-    if volume.source.starts_with('/') { format!("{stack}:{}", volume.source) } else { volume.source.clone() }
+    source::id(stack.as_str(), &volume.source)
+}
+
+/// Writes or deletes a pin, unless it has changed.
+pub(super) fn write(catalog: &Catalog, id: &str, record: Option<&VolumeRecord>) -> Txn {
+    let key = CatalogKey::Volume(id.to_owned()).into();
+    let guards = vec![unchanged(&key, catalog.volumes.get(id).map(|it| it.revision))];
+    Txn { guards, ops: vec![record.map_or(delete(&key), |it| put(&key, json(it), None))] }
+}
+
+/// The paths on the machine that a service only reads. They pin nothing, but it runs only where they have content.
+pub(super) fn input_paths(spec: &Spec) -> impl Iterator<Item = &str> {
+    let paths = spec.mounts().iter().filter_map(|it| match &it.source {
+        MountSource::Host { path, .. } => Some(path.as_str()),
+        MountSource::Volume { .. } | MountSource::Shipped(_) | MountSource::Secret(..) => None,
+    });
+    paths.filter(|path| {
+        source::is_host_path(path)
+            && !source::is_system(path)
+            && spec.volumes.iter().all(|it| it.source != *path)
+    })
+}
+
+/// Whether the placement of a service depends on data.
+pub(super) fn has_data(spec: &Spec) -> bool {
+    !spec.volumes.is_empty() || input_paths(spec).next().is_some()
+}
+
+fn create_options<'a>(spec: &'a Spec, volume: &str) -> Option<&'a Vec<String>> {
+    spec.mounts().iter().find_map(|it| match &it.source {
+        MountSource::Volume { name, create } if name == volume => create.as_ref(),
+        _ => None,
+    })
+}
+
+/// A service's name in its Compose file.
+fn short_name<'a>(stack: &Name, service: &'a Name) -> &'a str {
+    service.as_str().get(stack.as_str().len() + 1..).unwrap_or_default()
+}
+
+/// The name of a service's image without its registry, namespace and tag.
+fn repository(spec: &Spec) -> Option<&str> {
+    let Workload::Container(container) = &spec.workload else { return None };
+    container.image.rsplit('/').next()?.split([':', '@']).next()
 }
 
 /// The ID of the pin of a plain unit with `Pin=true`.
@@ -29,11 +84,6 @@ pub fn pin_id(unit: &UnitName) -> String {
 /// The inverse of [`pin_id`].
 pub(crate) fn pinned_unit(id: &str) -> Option<UnitName> {
     id.strip_prefix("unit:")?.parse().ok()
-}
-
-/// Whether two IDs refer to the same data, or one to a directory within the other.
-pub(super) fn overlap(one: &str, other: &str) -> bool {
-    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }
 
 /// Whether a service writes to local data.
@@ -47,7 +97,7 @@ pub(super) fn uses(stack: &Name, spec: &Spec, volume: &str) -> bool {
 }
 
 /// The services with a target version or a replica that uses a volume.
-pub(super) fn users<'a>(catalog: &'a Catalog, volume: &'a str) -> impl Iterator<Item = &'a Name> {
+pub fn users<'a>(catalog: &'a Catalog, volume: &'a str) -> impl Iterator<Item = &'a Name> {
     let is_copy = catalog.volumes.get(volume).is_some_and(|record| record.per_machine);
     let volume = volume.rsplit_once('@').filter(|_| is_copy).map_or(volume, |(id, _)| id);
     let using = catalog.services.iter().filter(move |(name, service)| {
@@ -65,23 +115,22 @@ pub(super) fn is_owned(record: &VolumeRecord, specs: &[&Spec]) -> bool {
     named.filter(|it| it.source == record.source).map(|it| it.owned).min().unwrap_or(record.owned)
 }
 
-/// Records [`is_owned`] for a stack's volumes, so that it outlasts the services.
-pub(super) fn update_ownership(catalog: &Catalog, stack: &Name, specs: &[&Spec]) -> Vec<Txn> {
+/// Changes the ownership of a stack's volumes. The record outlasts the services.
+pub(super) fn update_ownership(
+    catalog: &Catalog,
+    stack: &Name,
+    is_owned: impl Fn(&VolumeRecord) -> bool,
+) -> Vec<Txn> {
     let own = catalog.volumes.iter().filter(|(_, it)| it.stack.as_ref() == Some(stack) && !it.deleting);
-    let txns = own.filter(|(_, it)| it.owned != is_owned(it, specs)).map(|(id, volume)| {
-        let key = CatalogKey::Volume(id.clone()).into();
-        let record = VolumeRecord { owned: !volume.owned, ..volume.record.clone() };
-        Txn {
-            guards: vec![unchanged(&key, Some(volume.revision))],
-            ops: vec![put(&key, json(&record), None)],
-        }
-    });
-    txns.collect()
+    let changed = own.filter(|(_, it)| it.owned != is_owned(it));
+    changed
+        .map(|(id, it)| write(catalog, id, Some(&VolumeRecord { owned: !it.owned, ..it.record.clone() })))
+        .collect()
 }
 
 /// Volumes that must be on one machine, because services connect them.
 #[derive(Default)]
-pub(super) struct Group<'a> {
+pub(crate) struct Group<'a> {
     pub volumes: BTreeMap<String, (&'a Name, &'a Volume)>,
     /// The constraints of the other services.
     pub constraints: Vec<&'a Constraint>,
@@ -134,7 +183,7 @@ impl<'a> Group<'a> {
         }
         if let Some((_, other)) = pins.iter().find(|(_, pin)| pin.machine != first.machine) {
             return Err(format!(
-                "{}, but {}; copy the data to one machine and run fleetctl unpin --to MACHINE {service}",
+                "{}, but {}; bring them together with proactl volume move {service} --to MACHINE",
                 located(first),
                 located(other)
             ));
@@ -143,6 +192,17 @@ impl<'a> Group<'a> {
             return Err(format!(
                 "its {}, which is down; to start it elsewhere without that data, run fleetctl unpin {service}",
                 located(first)
+            ));
+        }
+        let is_superseded = |pin: &VolumeRecord| {
+            reports::copy(cluster, pin.machine, &pin.source).is_some_and(|it| it.is_superseded())
+        };
+        if let Some((_, pin)) = pins.iter().find(|(_, pin)| is_superseded(pin)) {
+            return Err(format!(
+                "its volume {} was moved or deleted from machine {}; bring it back with proactl volume import or \
+                 proactl trash restore, or accept what a machine has with fleetctl unpin --to MACHINE {service}",
+                pin.source,
+                pin.machine.short()
             ));
         }
         Ok(Some(first.machine))

@@ -71,11 +71,11 @@ impl Rollout<'_, '_> {
             },
             Health::Pulling if lasted(timers.stage_since, PULL_TIMEOUT_MS) => "timed out pulling its image",
             Health::Exited if self.has_fallen_back(number) => "could not pull its image",
+            Health::Stopped if is_new || lasted(timers.health_since, STOPPED_MS) => "stopped",
             _ if replica.phase == Phase::Preparing => return None,
             health if is_update && (restarts > 0 || health == Health::Restarting) => "crashed",
             health if restarts >= CRASH_LOOP_RESTARTS && !health.is_ready() => "keeps crashing",
             Health::Exited if replica.must_run && (is_new || is_update) => "exited",
-            Health::Stopped if is_new || lasted(timers.health_since, STOPPED_MS) => "stopped",
             // It may be converting its data, which the previous version could not read halfway.
             Health::Unhealthy
                 if is_new
@@ -116,7 +116,7 @@ impl Rollout<'_, '_> {
         let replica = self.replicas[&number];
         replica.phase == Phase::Starting
             && self.version(replica.version).spec.job
-            && self.observe(number).state.is_some_and(|it| matches!(it.sub.as_str(), "start" | "running"))
+            && self.observe(number).is_executing()
             && self.fault(number).is_none()
     }
 
@@ -175,8 +175,12 @@ impl Rollout<'_, '_> {
     fn launch_if_prepared(&mut self, number: u32) {
         let (replica, seen) = (self.replicas[&number], self.observe(number));
         let version = self.version(replica.version);
+        let declared =
+            seen.state.and_then(|it| it.detail.image_volumes.as_deref()).filter(|_| !version.inspected);
         match (template::image(&version.spec), seen.pulled()) {
-            (Some(_), Some(image)) if version.image.is_none() => return self.resolve_image(number, image),
+            (Some(_), Some(image)) if version.image.is_none() || declared.is_some() => {
+                return self.resolve_image(number, image, declared);
+            }
             (Some(_), Some(_)) => {}
             (None, _) if seen.health == Health::Stopped => {}
             (Some(_) | None, _) => return,
@@ -200,15 +204,28 @@ impl Rollout<'_, '_> {
         self.log(format!("starting {}", unit_name(self.name, number)));
     }
 
-    fn resolve_image(&mut self, number: u32, image: &str) {
+    fn resolve_image(&mut self, number: u32, image: &str, declared: Option<&[String]>) {
         let of = self.replicas[&number].version;
-        let version = Version { image: Some(image.to_owned()), ..self.version(of).clone() };
-        let is_same = self.record.stable.is_some_and(|stable| self.version(stable).image == version.image);
+        let mut version = Version { inspected: declared.is_some(), ..self.version(of).clone() };
+        version.image.get_or_insert_with(|| image.to_owned());
+        volumes::image::add(
+            &mut version,
+            (&self.stored.stack, self.name),
+            self.record.replicas,
+            declared.unwrap_or_default(),
+        );
+        let is_same = self
+            .record
+            .stable
+            .is_some_and(|stable| stable != of && self.version(stable).image == version.image);
         self.writes.put(CatalogKey::Version(self.name.clone(), of), &version);
         self.log(format!("version {of} uses the image {image}"));
         if version.cause == Cause::Pull && is_same {
             self.return_to_stable();
             self.stop(number, "the image has not changed");
+        } else if version.spec != self.version(of).spec {
+            self.stop(number, "its image has volumes, which decide its machine");
+            self.is_version_stale = true;
         }
     }
 
@@ -236,7 +253,10 @@ impl Rollout<'_, '_> {
             let id = volumes::id(&self.record.stack, volume);
             volumes::users(self.catalog, &id).any(|user| self.catalog.services[user].removing)
         });
-        self.replicas.iter().any(is_rival) || has_departing_user || has_orphan()
+        self.replicas.iter().any(is_rival)
+            || has_departing_user
+            || self.awaits_verdict(spec, replica.machine)
+            || has_orphan()
     }
 
     fn accept_if_ready(&mut self, number: u32) {

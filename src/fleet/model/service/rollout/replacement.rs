@@ -8,12 +8,12 @@ use proa_base::ids::MachineId;
 use super::Rollout;
 use crate::service::container::RestartCondition;
 use crate::service::memory::Need;
-use crate::service::observation::Health;
+use crate::service::observation::{Health, Observation};
 use crate::service::placement::{Request, Unfit};
-use crate::service::records::{Phase, Replica, Waiting};
+use crate::service::records::{Phase, Replica, Waiting, unit_name};
 use crate::service::spec::Workload;
 use crate::service::template;
-use crate::service::volumes::{self, Group};
+use crate::service::volumes::{self, Group, operations, site};
 
 /// The time for which a machine must have accepted units before healthy replicas move to it.
 const REBALANCE_AFTER_MS: u64 = 10_000;
@@ -215,6 +215,9 @@ impl Rollout<'_, '_> {
         if replica.version != self.record.target && may_roll {
             return Some("its version is outdated");
         }
+        if self.has_failed_too_early(number) {
+            return Some("it failed while a dependency was down");
+        }
         let may_retry = match &spec.workload {
             Workload::Container(it) => {
                 it.restart.condition != RestartCondition::Never && it.restart.max_attempts.is_none()
@@ -227,6 +230,27 @@ impl Rollout<'_, '_> {
         }
         self.context.memory.back_off(self.name, replica.version, replica.machine, self.context.now);
         Some("it keeps failing on its machine")
+    }
+
+    /// Whether a replica has used up its restarts before a dependency became healthy, as after a power failure.
+    fn has_failed_too_early(&self, number: u32) -> bool {
+        let (replica, seen) = (self.replicas[&number], self.observe(number));
+        let spec = &self.version(replica.version).spec;
+        if seen.health != Health::Failed
+            || seen.restarts() == 0
+            || replica.phase != Phase::Running
+            || spec.depends_on.is_empty()
+        {
+            return false;
+        }
+        self.context.inputs.is_polling.set(true);
+        spec.depends_on.keys().any(|name| {
+            self.catalog.replicas_of(name).any(|(number, it)| {
+                let other = Observation::of(self.context.cluster, &unit_name(name, number), it.machine);
+                other.health == Health::Healthy
+                    && other.state.map(|it| it.since) > seen.state.map(|it| it.since)
+            })
+        })
     }
 
     fn wave(&self, version: u32) -> Wave {
@@ -291,7 +315,8 @@ impl Rollout<'_, '_> {
         let old = vacancy.old.map(|number| self.replicas[&number]);
         let old_spec = old.map(|old| &self.version(old.version).spec);
         let group = Group::of(self.catalog, self.name, &self.stored.stack, spec);
-        let pin = if spec.global { None } else { group.machine(self.context.cluster, self.name)? };
+        let site = self.site(&group, spec)?;
+        let pin = site.only().filter(|_| !spec.volumes.is_empty());
         let is_exclusive =
             old_spec.into_iter().chain([spec]).any(|it| volumes::writes(it) || it.at_most_once || it.job);
         let others = self.slots().into_values().filter(|number| Some(*number) != vacancy.old);
@@ -308,6 +333,7 @@ impl Rollout<'_, '_> {
                 home: old.map(|old| old.machine),
                 freed: old_spec.filter(|_| stop_first).map(|it| it.placement.reserve),
                 avoided: &avoided,
+                site: &site,
             };
             self.context.machines.choose(&request).map(|machine| (machine, stop_first))
         };
@@ -316,12 +342,21 @@ impl Rollout<'_, '_> {
         if chosen.is_err() && self.replicas.len() == self.slots().len() {
             chosen = choose(true);
         }
-        let (machine, stop_first) = chosen.map_err(|unfit| match pin {
-            Some(pin) => format!("its volumes restrict it to machine {}, and {unfit}", pin.short()),
+        let (machine, stop_first) = chosen.map_err(|unfit| match &site.holders {
+            Some((machines, _)) => {
+                format!("its volumes restrict it to {}, and {unfit}", site::list(machines))
+            }
             None => unfit.to_string(),
         })?;
+        if let Some(operation) = operations::holder(self.catalog, spec, machine) {
+            return Err(operations::in_progress(operation));
+        }
         let is_quadlet = matches!(spec.workload, Workload::Unit(_)) && template::image(spec).is_some();
-        let must_prepare = stop_first || is_quadlet || self.is_unresolved(version);
+        let is_uninspected = !self.version(version).inspected
+            && self.record.replicas == 1
+            && template::image(spec).is_some()
+            && volumes::reports::is_reporting(self.context.cluster, machine);
+        let must_prepare = stop_first || is_quadlet || is_uninspected || self.is_unresolved(version);
         let phase = if must_prepare { Phase::Preparing } else { Phase::Starting };
         let must_run =
             !spec.job && vacancy.old.is_some_and(|old| self.observe(old).health == Health::Healthy);

@@ -7,10 +7,9 @@ use serde::Serialize;
 use super::Rollout;
 use crate::registry::{DesiredState, Key, Launch, UnitRecord};
 use crate::service::plan::Step;
-use crate::service::records::{CatalogKey, Cause, Phase, Replica, VolumeRecord, unit_name};
+use crate::service::records::{CatalogKey, Cause, Phase, Replica, unit_name};
 use crate::service::submit::MAX_VOLUMES;
 use crate::service::template;
-use crate::service::volumes::{self, Group};
 use crate::txn::{Guard, MAX_TXN_OPS, Txn, delete, json, put, unchanged};
 
 /// No decision begins beyond this many operations. One adds at most six, and a record for each volume; the
@@ -23,7 +22,8 @@ const BYTES_BUDGET: usize = 512 << 10;
 pub(super) struct Writes {
     /// `None` deletes the key.
     values: BTreeMap<Key, Option<Vec<u8>>>,
-    guards: Vec<Guard>,
+    /// The guards, and writes to other keys.
+    txn: Txn,
     events: Vec<String>,
     rewritten: BTreeSet<u32>,
     /// The size of all values that were written.
@@ -45,14 +45,18 @@ impl Writes {
     }
 
     pub fn guard(&mut self, guard: Guard) {
-        if !self.guards.contains(&guard) {
-            self.guards.push(guard);
+        if !self.txn.guards.contains(&guard) {
+            self.txn.guards.push(guard);
         }
+    }
+
+    pub fn append(&mut self, txn: Txn) {
+        self.txn.append(txn);
     }
 
     /// Whether further decisions must wait for the next plan.
     pub fn is_full(&self) -> bool {
-        self.values.len() >= OPS_BUDGET || self.size_bytes >= BYTES_BUDGET
+        self.values.len() + self.txn.ops.len() >= OPS_BUDGET || self.size_bytes >= BYTES_BUDGET
     }
 
     /// Whether this plan changes a replica's unit, which makes its reported state obsolete.
@@ -87,34 +91,10 @@ impl Rollout<'_, '_> {
         self.context.machines.add(replica.machine, self.version(replica.version).spec.placement.reserve);
         self.replicas.insert(number, replica);
         self.set_phase(number, replica.phase);
-        self.pin_volumes(&replica);
+        self.pin_volumes(&self.version(replica.version).spec, replica.machine);
         let (unit, machine) = (unit_name(self.name, number), replica.machine.short());
         let slot = format!("slot {} (version {})", replica.slot, replica.version);
         self.log(format!("creating {unit} on machine {machine} for {slot}: {reason}"));
-    }
-
-    /// Records the location of the replica's volumes. The first volume of its group is always among them, so
-    /// the guards keep two services of one group from choosing different machines at once.
-    fn pin_volumes(&mut self, replica: &Replica) {
-        let (spec, machine) = (&self.version(replica.version).spec, replica.machine);
-        let own: BTreeSet<String> =
-            spec.volumes.iter().map(|it| volumes::id(&self.record.stack, it)).collect();
-        let group =
-            Group::of(self.catalog, self.name, &self.stored.stack, spec).volumes.into_iter().enumerate();
-        for (_, (id, (stack, volume))) in group.filter(|(index, (id, _))| *index == 0 || own.contains(id)) {
-            let id = if spec.global { format!("{id}@{machine}") } else { id };
-            let revision = self.catalog.volumes.get(&id).map(|known| known.revision);
-            let key = Key::from(CatalogKey::Volume(id));
-            if !spec.global {
-                self.writes.guard(unchanged(&key, revision));
-            }
-            if revision.is_none() {
-                let (stack, source, owned) = (Some(stack.clone()), volume.source.clone(), volume.owned);
-                let per_machine = spec.global;
-                self.writes
-                    .put(key, &VolumeRecord { machine, stack, source, owned, per_machine, deleting: false });
-            }
-        }
     }
 
     pub(super) fn stop(&mut self, number: u32, reason: &str) {
@@ -176,8 +156,9 @@ impl Rollout<'_, '_> {
             // Always written, so that its revision guards the versions and replicas too.
             self.writes.put(key, &self.record);
         }
-        let Writes { values, guards, events, .. } = self.writes;
+        let Writes { values, mut txn, events, .. } = self.writes;
         let ops = values.into_iter().map(|(key, value)| value.map_or(delete(&key), |it| put(&key, it, None)));
-        Step { txn: Txn { guards, ops: ops.collect() }, events }
+        txn.ops.extend(ops);
+        Step { txn, events }
     }
 }

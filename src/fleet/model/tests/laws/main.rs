@@ -15,3 +15,4 @@ mod recovery;
 mod services;
 mod store;
 mod tables;
+mod volumes;

@@ -84,6 +84,11 @@ impl Store {
         }
     }
 
+    /// Replaces all keys. As in `proactl restore`, the revision keeps growing.
+    pub fn restore(&mut self, snapshot: &Self) {
+        *self = Self { revision: self.revision + 1000, ..snapshot.clone() };
+    }
+
     /// What a full read gives.
     pub fn read(&self) -> Cluster {
         Cluster::from_entries(self.entries.values().cloned())
@@ -106,6 +111,7 @@ impl Store {
             recovery: None,
             host: Some(Host {
                 name: format!("host{number}"),
+                volumes: false,
                 capacity: Resources { cpu_millis: 2000, memory_bytes: 1 << 30 },
             }),
         };

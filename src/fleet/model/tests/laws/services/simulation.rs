@@ -7,11 +7,11 @@ use proa_fleet_model::api::ApiError;
 use proa_fleet_model::engine::{self, Policy, View};
 use proa_fleet_model::registry::{Key, Millis, Revision};
 use proa_fleet_model::service::commands::Outcome;
-use proa_fleet_model::service::container::Container;
+use proa_fleet_model::service::container::{Container, MountSource};
 use proa_fleet_model::service::spec::{Definition, Spec, Stack, Volume, Workload};
 use proa_fleet_model::service::status::{self, ServiceStatus};
 use proa_fleet_model::service::submit::{self, Options, Report, Submission};
-use proa_fleet_model::service::{container_unit, name::Name, plan};
+use proa_fleet_model::service::{container_unit, name::Name, observation::parse_status, plan, start_order};
 use proa_fleet_model::txn::Txn;
 use proa_fleet_model::unit_file::UnitFile;
 use proa_fleet_model::unit_name::UnitName;
@@ -23,9 +23,14 @@ use crate::store::{Store, machine, machine_key};
 pub struct Process {
     have: Have,
     /// The subcommand of `fleet-container`.
-    command: String,
+    pub command: String,
     pub image: String,
     restarts: u32,
+    /// The data that it writes or removes.
+    pub sources: Vec<String>,
+    pub has_container: bool,
+    /// The reason why its machine withholds that data.
+    pub waiting: Option<String>,
 }
 
 impl Process {
@@ -37,7 +42,12 @@ impl Process {
         self.have.sub == "running"
     }
 
+    pub fn is_starting(&self) -> bool {
+        self.have.sub == "start"
+    }
+
     fn set(&mut self, active: ActiveState, sub: &str) {
+        self.has_container = sub == "running" || (self.has_container && sub == "stop");
         (self.have.active, self.have.sub) = (active, sub.to_owned());
     }
 }
@@ -165,10 +175,14 @@ impl Simulation {
         engine::commit(self.term, &plan.decisions).iter().for_each(|txn| assert!(self.store.commit(txn)));
     }
 
-    pub fn plan(&mut self) {
+    pub fn steps(&mut self) -> Vec<plan::Step> {
         let cluster = &self.store.cluster;
         let is_lost = |id| self.engine.lost_since(id).is_some() && !cluster.machines().contains_key(&id);
-        for step in plan::plan(cluster, &mut self.planner, &is_lost, self.term, self.now).steps {
+        plan::plan(cluster, &mut self.planner, &is_lost, self.term, self.now).steps
+    }
+
+    pub fn plan(&mut self) {
+        for step in self.steps() {
             self.store.commit(&step.txn);
         }
     }
@@ -190,6 +204,12 @@ impl Simulation {
                 (Action::Remove(unit), _) => drop(units.remove(unit)),
                 (Action::Stop(_), Some(process)) => process.set(ActiveState::Busy, "stop"),
                 (Action::Forget(_), Some(process)) => process.have.launched = None,
+                (Action::Start(_, launched), _)
+                    if self
+                        .store
+                        .cluster
+                        .body(launched.hash)
+                        .is_some_and(|it| start_order::awaits_orphan(it, &desired, &observed)) => {}
                 (Action::Start(_, launched), Some(process)) => {
                     process.have.launched = Some(*launched);
                     process.set(ActiveState::Activating, "start");
@@ -210,8 +230,14 @@ impl Simulation {
                     agent::report(&process.have, desired.get(&unit), "loaded", &active, Millis(0), None)?;
                 state.detail.restarts = process.restarts;
                 if process.command == "pull" {
-                    state.detail.status =
-                        format!("pulled {}@{}", process.image, self.digest).replace("@0", "");
+                    let volumes =
+                        if process.image.starts_with("volume") { r#" with volumes ["/var/db"]"# } else { "" };
+                    let pulled = parse_status(
+                        &format!("pulled {}@{}{volumes}", process.image, self.digest).replace("@0", ""),
+                    );
+                    (state.detail.status, state.detail.image_volumes) = (pulled.status, pulled.image_volumes);
+                } else if let Some(reason) = &process.waiting {
+                    state.detail.status = format!("waiting: {reason}");
                 } else if process.image.starts_with("unhealthy") {
                     state.detail.status = "unhealthy".to_owned();
                 }
@@ -282,8 +308,21 @@ impl Simulation {
 fn installed(file: &UnitFile) -> Process {
     let command =
         file.values("Service", "ExecStart").next().unwrap().split(' ').nth(1).unwrap_or("run").to_owned();
-    let image = container_unit::instance(file).map_or("unit".to_owned(), |instance| instance.container.image);
+    let container = container_unit::instance(file).ok().map(|it| it.container);
+    let mounts = container.iter().flat_map(|it| &it.mounts).filter(|it| it.options.is_empty());
+    let sources = mounts.filter_map(|it| match &it.source {
+        MountSource::Volume { name: source, .. } | MountSource::Host { path: source, .. } => {
+            Some(source.clone())
+        }
+        MountSource::Shipped(_) | MountSource::Secret(..) => None,
+    });
+    let sources = if command == "remove-volume" {
+        vec![container_unit::volume(file).unwrap()]
+    } else {
+        sources.collect()
+    };
+    let image = container.map_or("unit".to_owned(), |it| it.image);
     let (hash, load, active) = (Some(file.hash()), LoadState::Loaded, ActiveState::Inactive);
     let have = Have { hash, load, active, sub: "dead".to_owned(), stale: false, launched: None };
-    Process { have, command, image, restarts: 0 }
+    Process { have, command, image, restarts: 0, sources, has_container: false, waiting: None }
 }

@@ -1,52 +1,41 @@
-//! Waits for the file systems that hold a container's data.
+//! The file systems that hold a container's data.
 //!
 //! `RequiresMountsFor=` would fail the unit for good, and would not reach the units of earlier releases.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use proa_fleet_model::runtime::volume::is_data_directory;
-use proa_fleet_model::service::container::{Mount, MountSource};
+use proa_volume_model::source::is_data_directory;
 
 use crate::{Error, files};
 
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Returns once everything that `/etc/fstab` or a mount unit puts at or above the sources is mounted.
-pub fn wait(mounts: &[Mount]) -> Result<(), Error> {
-    let mut reported = BTreeSet::new();
-    while let Some(path) = first_unmounted(mounts)? {
-        if reported.insert(path.clone()) {
-            eprintln!(
-                "waiting until {path} is mounted; attach its disk, or remove it from /etc/fstab or the mount units"
-            );
-        } else {
-            std::thread::sleep(RETRY_INTERVAL);
+/// Checks that everything that `/etc/fstab` or a mount unit puts at or above some paths is mounted, or mounts it.
+pub fn check(paths: Vec<PathBuf>) -> Result<(), Error> {
+    /// systemd waits for an absent device for much longer, and continues to.
+    const TIMEOUT: &str = "5";
+    let mut tried = BTreeSet::new();
+    while let Some(path) = first_unmounted(paths.clone())? {
+        if !tried.insert(path.clone()) {
+            return Err(Error::Unmounted(path));
         }
-        Command::new("systemctl")
-            .args(["start", "--", &path])
+        Command::new("timeout")
+            .args([TIMEOUT, "systemctl", "start", "--", &path])
             .output()
             .map_err(Error::io("start systemctl"))?;
     }
     Ok(())
 }
 
-fn sources(mount: &Mount) -> Vec<PathBuf> {
-    match &mount.source {
-        MountSource::Host { path, .. } => vec![path.into()],
-        // `docker.service` waits for the directory of the other volumes.
-        MountSource::Volume { create, .. } => {
-            let devices = create.iter().flatten().filter_map(|it| it.strip_prefix("--opt=device="));
-            devices.map(PathBuf::from).collect()
-        }
-        MountSource::Shipped(_) | MountSource::Secret(..) => Vec::new(),
-    }
+/// The current mount points.
+pub fn mounted() -> Result<BTreeSet<PathBuf>, Error> {
+    Ok(mount_points(&String::from_utf8_lossy(
+        &files::read_optional("/proc/self/mounts".as_ref())?.unwrap_or_default(),
+    )))
 }
 
 /// The other path of a directory that `/init` mounts from `/var`.
-fn alias(path: &Path) -> Option<PathBuf> {
+pub fn alias(path: &Path) -> Option<PathBuf> {
     let (root, relative) = path
         .strip_prefix("/var")
         .map(|it| ("/", it))
@@ -56,8 +45,7 @@ fn alias(path: &Path) -> Option<PathBuf> {
     is_shared.then(|| Path::new(root).join(relative))
 }
 
-fn first_unmounted(mounts: &[Mount]) -> Result<Option<String>, Error> {
-    let mut paths: Vec<PathBuf> = mounts.iter().flat_map(sources).collect();
+fn first_unmounted(mut paths: Vec<PathBuf>) -> Result<Option<String>, Error> {
     paths.extend(
         paths
             .iter()
@@ -94,7 +82,15 @@ fn first_unmounted(mounts: &[Mount]) -> Result<Option<String>, Error> {
 fn mount_points(fstab: &str) -> BTreeSet<PathBuf> {
     let entries = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
     entries
-        .filter_map(|line| Some(PathBuf::from(line.split_whitespace().nth(1)?.replace("\\040", " "))))
+        .filter_map(|line| {
+            Some(PathBuf::from(
+                line.split_whitespace()
+                    .nth(1)?
+                    .replace("\\040", " ")
+                    .replace("\\011", "\t")
+                    .replace("\\134", "\\"),
+            ))
+        })
         .collect()
 }
 

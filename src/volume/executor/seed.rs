@@ -6,24 +6,32 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use proa_fleet_model::runtime::seed::{self, DIRECTORY, Disk, Files, JOURNAL_SUFFIXES};
-use proa_fleet_model::runtime::volume::{Marker, fingerprint};
-use proa_fleet_model::service::container::{MAX_CONFIDENTIAL_BYTES, ShippedFile};
+use proa_volume_model::seed::{self, DIRECTORY, Disk, Files, JOURNAL_SUFFIXES, MAX_BYTES, ShippedFile};
+use proa_volume_model::{marker::Marker, source::fingerprint};
 
+use crate::markers::{self, Lock};
 use crate::{Error, files};
 
 /// The fingerprint of a link, a special file, or a file that is too large to have been seeded.
 const OTHER: &str = "other";
 
+/// The client's files, by their paths in the directory.
 pub type Tree<'a> = [(&'a Path, &'a ShippedFile)];
 
 /// Updates `root/below`, and returns its new marker.
-pub fn apply(root: &Path, below: &Path, marker: &Marker, tree: &Tree) -> Result<Marker, Error> {
+pub(crate) fn apply(
+    lock: &Lock,
+    root: &Path,
+    below: &Path,
+    marker: &Marker,
+    tree: &Tree,
+) -> Result<Marker, Error> {
     let tree: BTreeMap<String, _> = tree.iter().map(|(path, it)| (path.display().to_string(), *it)).collect();
     let hash = |file: &ShippedFile| file.content.as_ref().map_or(DIRECTORY.into(), |it| fingerprint(&it.0));
     let client: Files = tree.iter().map(|(path, file)| (path.clone(), hash(file))).collect();
     let (mut disk, directory) = (Disk::default(), root.join(below));
-    let paths = marker.seeded.keys().chain(client.keys()).map(String::as_str).collect();
+    let paths =
+        marker.seeded.keys().chain(marker.copying.keys()).chain(client.keys()).map(String::as_str).collect();
     files::create_below(root, below)
         .and_then(|it| if tree.is_empty() { Ok(()) } else { observe(&it, Path::new(""), &paths, &mut disk) })
         .map_err(Error::file("read", &directory))?;
@@ -37,6 +45,14 @@ pub fn apply(root: &Path, below: &Path, marker: &Marker, tree: &Tree) -> Result<
     for path in &plan.remove {
         eprintln!("removing {}, which this version no longer ships", directory.join(path).display());
         remove(root, &below.join(path)).map_err(Error::file("remove", directory.join(path)))?;
+    }
+    if !plan.copy.is_empty() {
+        let copying = marker
+            .copying
+            .clone()
+            .into_iter()
+            .chain(plan.copy.iter().map(|it| (it.clone(), client[it].clone())));
+        markers::write(lock, &Marker { copying: copying.collect(), ..marker.clone() })?;
     }
     plan.copy.iter().try_for_each(|path| files::install(root, &below.join(path), tree[path]))?;
     Ok(plan.marker)
@@ -58,9 +74,9 @@ fn observe(directory: &File, relative: &Path, paths: &BTreeSet<&str>, disk: &mut
         };
         match (kind.is_dir() || kind.is_file()).then(open).and_then(Result::ok) {
             Some(child) if kind.is_dir() => observe(&child, path.as_ref(), paths, disk)?,
-            Some(file) if file.metadata()?.len() <= MAX_CONFIDENTIAL_BYTES as u64 => {
+            Some(file) if file.metadata()?.len() <= MAX_BYTES as u64 => {
                 let mut content = Vec::new();
-                file.take(MAX_CONFIDENTIAL_BYTES as u64).read_to_end(&mut content)?;
+                file.take(MAX_BYTES as u64).read_to_end(&mut content)?;
                 disk.files.insert(path, fingerprint(&content));
             }
             Some(_) | None => drop(disk.files.insert(path, OTHER.into())),

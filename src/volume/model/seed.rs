@@ -7,15 +7,45 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::volume::{Marker, fingerprint};
+use proa_base::secret::SecretBytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{marker::Marker, source::fingerprint};
 
 /// Fingerprints by relative path. That of a directory is [`DIRECTORY`].
 pub type Files = BTreeMap<String, String>;
 
+/// The limit for the files that a client ships with one service.
+pub const MAX_BYTES: usize = 8 << 20;
 /// The fingerprint of every directory.
 pub const DIRECTORY: &str = "";
 /// The files in which SQLite keeps changes that its main file does not show yet.
 pub const JOURNAL_SUFFIXES: [&str; 2] = ["-wal", "-journal"];
+
+/// The owner and mode of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permissions {
+    /// The user ID.
+    pub uid: u32,
+    /// The group ID.
+    pub gid: u32,
+    /// The permission bits.
+    pub mode: u32,
+}
+
+/// A file or directory that travels with a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShippedFile {
+    /// The content; `None` for a directory.
+    pub content: Option<SecretBytes>,
+    /// The owner and mode in the container.
+    pub permissions: Permissions,
+}
+
+/// The file `root` and the files below it, by their paths relative to it. Parents precede their children.
+pub fn subtree<'a>(files: &'a BTreeMap<String, ShippedFile>, root: &str) -> Vec<(&'a Path, &'a ShippedFile)> {
+    files.iter().filter_map(|(path, file)| Some((Path::new(path).strip_prefix(root).ok()?, file))).collect()
+}
 
 /// The state of a data directory.
 #[derive(Debug, Default)]
@@ -41,7 +71,10 @@ pub struct Plan {
 
 /// Plans the step from the files in the directory's marker to those of the client.
 pub fn plan(marker: &Marker, client: &Files, disk: &Disk) -> Plan {
-    let (seeded, mut marker) = (&marker.seeded, marker.clone());
+    let mut marker = marker.clone();
+    let interrupted = std::mem::take(&mut marker.copying);
+    marker.seeded.extend(interrupted.into_iter().filter(|(path, it)| disk.files.get(path) == Some(it)));
+    let seeded = &marker.seeded.clone();
     let differs = |path: &String| {
         disk.files.get(path).is_some_and(|it| ![seeded.get(path), client.get(path)].contains(&Some(it)))
     };
@@ -75,9 +108,13 @@ pub fn plan(marker: &Marker, client: &Files, disk: &Disk) -> Plan {
     let frozen: Vec<&Path> = conflicts.iter().filter_map(|path| Path::new(path).parent()).collect();
     let mut copy = Vec::new();
     for path in changed().filter(|path| !frozen.iter().any(|it| Path::new(path).starts_with(it))) {
-        marker.seeded.insert(path.clone(), client[path].clone());
         // An existing directory keeps the owner and mode that the service gave it.
-        copy.extend((is_empty || disk.files.get(path) != client.get(path)).then(|| path.clone()));
+        let is_copied = is_empty || disk.files.get(path) != client.get(path);
+        copy.extend(is_copied.then(|| path.clone()));
+        // A file that the service wrote stays its own, even if the client has downloaded it.
+        if is_copied || client[path] == DIRECTORY {
+            marker.seeded.insert(path.clone(), client[path].clone());
+        }
     }
     if marker.seeded != *seeded {
         let is_new =
@@ -102,6 +139,16 @@ mod tests {
         let first = Marker { seeded: files("a=1"), ..Marker::default() };
         let second = plan(&first, &files("a=1 bad=1 db=1"), &disk("a=1")).marker;
         assert_eq!(plan(&second, &first.seeded, &disk("a=1 bad=1 db=1 db-wal=9")).remove, ["bad"]);
+    }
+
+    #[test]
+    fn equal_content_counts_as_seeded_only_after_an_interrupted_copy() {
+        let disk = Disk { files: files("db=9"), has_other_files: false };
+        for (copying, want) in [("", 0), ("db=9", 1)] {
+            let marker =
+                plan(&Marker { copying: files(copying), ..Marker::default() }, &disk.files, &disk).marker;
+            assert_eq!(plan(&marker, &files("db=1"), &disk).copy.len(), want);
+        }
     }
 
     #[test]

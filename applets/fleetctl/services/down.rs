@@ -1,0 +1,123 @@
+//! `fleetctl down`.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use http::Method;
+use proa_admin_client::{Consent, contexts};
+use proa_base::text::printable;
+use proa_fleet_model::service::{name::Name, status::State};
+use proa_volume_model::inventory::{Volume, size};
+use tokio::time::sleep;
+
+use super::{
+    Error, Remote, Selection, args::Down, change, compose, is_not_found, is_unit_file, lists, message,
+    request, statuses, units,
+};
+use crate::fleetctl::change::LOOK;
+
+/// A bare word is a name even if a directory has it too, so that `down db` never removes another project.
+fn name_to_remove(args: &Down) -> Result<Name, Error> {
+    let mut files = args.file.clone();
+    match args.target.as_deref() {
+        Some(file) if is_unit_file(file) && units::name(file)?.instance().is_none() => {
+            return units::name(file)?.prefix().parse().map_err(message);
+        }
+        Some(word) => match word.parse::<Name>() {
+            Ok(name) if !compose::is_compose(word) || std::path::Path::new(word).is_dir() => {
+                let is_alone = files.is_empty() && args.project_name.is_none();
+                return is_alone
+                    .then_some(name)
+                    .ok_or_else(|| message("specify either a name or a project, not both"));
+            }
+            Ok(_) | Err(_) => files.push(word.to_owned()),
+        },
+        None => {}
+    }
+    let (project, env_files) = (args.project_name.clone(), args.env_file.clone());
+    compose::project_name(&Selection { files, project, env_files, ..Selection::default() }).map_err(message)
+}
+
+/// Runs `fleetctl down`.
+pub async fn down(remote: &Remote, args: &Down) -> Result<u8, Error> {
+    /// Deleting a volume takes seconds, unless a container that is not a replica still uses it.
+    const VOLUME_TIMEOUT: Duration = Duration::from_secs(300);
+    let name = name_to_remove(args)?;
+    // The API falls back to the service of that name, which a project must never select.
+    if args.target.as_deref() != Some(name.as_str())
+        && let [service] = &statuses(remote, Some(name.as_str())).await?[..]
+        && service.stack != name
+    {
+        return Err(message(format!(
+            "the project {name} is not deployed; the service of that name belongs to the stack {}",
+            service.stack
+        )));
+    }
+    let has_deletions = args.volumes && confirm(remote, &name, args).await?;
+    change(remote, Method::DELETE, &format!("stacks/{name}?volumes={}", args.volumes), None).await?;
+    if args.no_block {
+        return Ok(0);
+    }
+    let mut stack = name.clone();
+    while let Some(service) =
+        statuses(remote, Some(name.as_str())).await?.into_iter().find(|it| it.state == State::Removing)
+    {
+        stack = service.stack;
+        sleep(LOOK).await;
+    }
+    let started = std::time::Instant::now();
+    let kept = loop {
+        let mut volumes: Vec<Volume> = request(remote, Method::GET, "volumes", None).await?;
+        volumes.retain(|volume| volume.stack.as_deref() == Some(stack.as_str()) && volume.users.is_empty());
+        if !volumes.iter().any(|it| it.deleting && it.available) || started.elapsed() > VOLUME_TIMEOUT {
+            break volumes;
+        }
+        sleep(LOOK).await;
+    };
+    for volume in &kept {
+        let (name, machine) = (printable(&volume.name), lists::machine(&volume.machine.to_string()));
+        match volume.deleting {
+            true => {
+                eprintln!("Volume {name} is not deleted yet; machine {machine} deletes it as soon as it can")
+            }
+            false => println!("Kept volume {name} on machine {machine}"),
+        }
+    }
+    if has_deletions {
+        println!("To get the data back, run proactl trash restore {stack}");
+    }
+    println!("Removed {name}");
+    Ok(kept.iter().any(|volume| volume.deleting).into())
+}
+
+/// Names the cluster and the volumes that will go, and asks on a terminal. Returns whether there are any.
+async fn confirm(remote: &Remote, name: &Name, args: &Down) -> Result<bool, Error> {
+    let doomed: Vec<String> =
+        match remote.json(Method::GET, &format!("/fleet/v1/stacks/{name}/volumes"), None).await {
+            // There is no such stack, which the removal reports, or fleetd is of an earlier release.
+            Err(error) if is_not_found(&error) => return Ok(false),
+            result => result?,
+        };
+    let volumes: Vec<Volume> = request(remote, Method::GET, "volumes", None).await?;
+    let plan = Vec::from_iter(volumes.iter().filter(|it| doomed.contains(&it.name)).map(|it| {
+        let details = [
+            it.size_bytes.filter(|it| *it > 0).map(|_| size(it.size_bytes)),
+            it.users.is_empty().then(|| "unused".into()),
+        ];
+        let details: String = details.iter().flatten().map(|it| format!(", {it}")).collect();
+        // A machine of an earlier release has no report, and no trash.
+        let verb = if it.copy.is_some() { "Move to the trash" } else { "Delete" };
+        format!("{verb}: {} (machine {}{details})", it.name, it.machine.short())
+    }));
+    let endpoint = remote.endpoint().to_string();
+    let is_connected = |it: &proa_admin_model::context::Context| {
+        endpoint.split(['/', ':']).any(|part| it.hosts().any(|host| host == part))
+    };
+    let context = contexts::select(None).ok().flatten().map(|(_, it)| it).filter(is_connected);
+    let is_interactive = !args.yes && io::stdin().is_terminal() && io::stdout().is_terminal();
+    let consent = if is_interactive { Consent::Ask } else { Consent::Given };
+    match plan.is_empty() {
+        true => Ok(false),
+        false => consent.approves_on(&context.map_or(endpoint, |it| it.describe()), &plan).map_err(message),
+    }
+}

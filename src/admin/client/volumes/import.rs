@@ -1,0 +1,234 @@
+//! Uploads exports, tar files and directories into volumes.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use proa_admin_model::backup::{Export, MANIFEST};
+use proa_admin_model::inventory::Machine;
+use proa_admin_model::route::Route;
+use proa_admin_model::volumes::{Destination, current, plain_destination};
+use proa_base::percent::component;
+use proa_volume_model::inventory::{Volume, connected};
+use proa_volume_model::operation::{Item, Kind, Message, Upload};
+
+use super::operation::{Channel, Planned};
+use crate::{About, Cluster, Consent, Result, backup::Directory, say, wire};
+
+/// The programs for compressed tar files, by their magic numbers.
+const DECOMPRESSORS: [(&[u8], &str); 4] =
+    [(b"\x1f\x8b", "gzip"), (b"\xfd7zXZ", "xz"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"BZh", "bzip2")];
+
+/// The flags of `proactl volume import`.
+pub struct Options<'a> {
+    /// Imports only the exported volumes of this service.
+    pub service: Option<&'a str>,
+    /// The volume that gets the directory, the tar file or the only exported volume.
+    pub volume: Option<&'a str>,
+    /// The machine for the data, instead of its current one.
+    pub to: Option<&'a Machine>,
+    /// The user and group that get all files.
+    pub owner: Option<(u32, u32)>,
+}
+
+/// One volume's new data.
+pub(crate) struct Part {
+    pub destination: Destination,
+    path: PathBuf,
+    upload: Upload,
+}
+
+impl Part {
+    /// `None` if the export's files are part of another one.
+    pub fn of(export: &Export, volumes: &[Volume]) -> Option<Self> {
+        let upload = Upload { markers: export.markers.clone(), ..Upload::default() };
+        Some(Self {
+            destination: Destination::of(export, volumes),
+            path: export.archive.as_ref()?.file.clone().into(),
+            upload,
+        })
+    }
+
+    /// The program that writes the data as a tar stream, unless it is a tar file.
+    fn producer(&self) -> Result<Option<tokio::process::Command>> {
+        if self.path.is_dir() {
+            let mut command = tokio::process::Command::new("tar");
+            command
+                .args(["--create", "--file=-", "--numeric-owner", "--xattrs", "--acls", "--sparse", "."])
+                .current_dir(&self.path);
+            return Ok(Some(command));
+        }
+        let mut head = Vec::new();
+        std::fs::File::open(&self.path)?.take(512).read_to_end(&mut head)?;
+        if head.get(257..262) == Some(b"ustar") {
+            return Ok(None);
+        }
+        let (_, program) = DECOMPRESSORS
+            .iter()
+            .find(|(magic, _)| head.starts_with(magic))
+            .ok_or("expected a directory or a tar file")?;
+        let mut command = tokio::process::Command::new(program);
+        command.arg("-dc").stdin(std::fs::File::open(&self.path)?);
+        Ok(Some(command))
+    }
+
+    async fn send(&self, channel: Channel<'_>, index: usize) -> Result {
+        let item = format!("{}/{index}", channel.id);
+        let upload = |body| channel.peer.upload::<()>(Route::UploadVolume, &item, body);
+        match self.producer()? {
+            None => upload(wire::open(&self.path).await?.0).await?,
+            Some(mut command) => {
+                let program = command.as_std().get_program().display().to_string();
+                let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().about(&program)?;
+                upload(wire::streamed(wire::chunks(child.stdout.take().expect("the output is piped"))))
+                    .await?;
+                if !child.wait().await?.success() {
+                    return Err(format!("{program} could not read all of it").into());
+                }
+            }
+        }
+        channel.send(Message::Uploaded(Upload { index, ..self.upload.clone() })).await.map(drop)
+    }
+}
+
+/// The parts that one operation replaces together.
+pub(crate) struct Import {
+    planned: Planned,
+    parts: Vec<Part>,
+}
+
+/// Groups the parts that share a machine and a service, directly or not.
+pub(crate) fn group<'a>(
+    parts: Vec<(Part, &'a Machine)>,
+    volumes: &[Volume],
+) -> Vec<(Vec<Part>, &'a Machine)> {
+    let mut groups = std::collections::BTreeMap::new();
+    for (part, machine) in parts {
+        let names = connected(volumes, &part.destination.name).into_iter().flatten().map(|it| it.name);
+        let key = (&machine.id, names.min().unwrap_or_else(|| part.destination.name.clone()));
+        groups.entry(key).or_insert((Vec::new(), machine)).0.push(part);
+    }
+    groups.into_values().collect()
+}
+
+impl Import {
+    pub async fn check(cluster: &Cluster, parts: Vec<Part>, machine: &Machine) -> Result<Self> {
+        parts.iter().try_for_each(|it| it.producer().about(it.path.display()).map(drop))?;
+        let items: Vec<Item> = parts.iter().map(|it| it.destination.item.clone()).collect();
+        Ok(Self { planned: Planned::check(cluster, Kind::Import, machine, items).await?, parts })
+    }
+
+    fn describe(&self) -> impl Iterator<Item = String> {
+        let lines = self.parts.iter().map(|it| it.destination.describe(&self.planned.target.name));
+        lines.chain(self.planned.describe("while its data is replaced"))
+    }
+
+    pub async fn run(&self, cluster: &Cluster) -> Result {
+        let send = async |channel: Channel<'_>| {
+            for (index, part) in self.parts.iter().enumerate() {
+                part.send(channel, index).await.about(part.path.display())?;
+            }
+            Ok(())
+        };
+        self.planned.run(cluster, async |channel| channel.transfer(send(channel)).await).await?;
+        self.parts
+            .iter()
+            .for_each(|it| say(format!("Copied {} to {}", it.destination.name, self.planned.target.name)));
+        Ok(())
+    }
+}
+
+/// Writes an export to a machine without the store, which may be stopped.
+pub(crate) async fn write_directly(cluster: &Cluster, export: &Export, machine: &Machine) -> Result {
+    let (Some(archive), peer) = (&export.archive, cluster.on(machine)) else { return Ok(()) };
+    let body = wire::open(archive.file.as_ref()).await?.0;
+    peer.upload::<Option<String>>(Route::ImportVolume, &component(&export.volume.source), body).await?;
+    peer.call::<()>(Route::WriteMarkers, "", &export.markers).await?;
+    say(format!("Copied {} to {}", export.volume.id, machine.name));
+    Ok(())
+}
+
+/// An application's own directory may have a file of that name too.
+fn is_export(path: &Path) -> bool {
+    let manifest: serde_json::Value = serde_json::from_str(&proa_base::text::decode_any(
+        &std::fs::read(path.join(MANIFEST)).unwrap_or_default(),
+    ))
+    .unwrap_or_default();
+    (manifest["format"].is_u64() && manifest["volumes"].is_array())
+        || path.join(Directory::UNFINISHED).metadata().is_ok_and(|it| it.len() == 0)
+}
+
+fn read_parts(path: &Path, options: &Options, volumes: &[Volume]) -> Result<Vec<Part>> {
+    std::fs::metadata(path).about(path.display())?;
+    let directory =
+        std::path::absolute(path)?.parent().filter(|it| path.is_file() && is_export(it)).map(Path::to_owned);
+    let mut exports = match (options.volume, directory.as_deref().or(is_export(path).then_some(path))) {
+        (_, Some(directory)) => Directory::read(directory)?.volumes,
+        (None, None) => {
+            Directory::read(path)
+                .map_err(|it| it.hint("to import a plain directory or tar file, add --volume NAME"))?
+                .volumes
+        }
+        (Some(name), None) => {
+            let upload = Upload { is_plain: true, ..Upload::default() };
+            return Ok(vec![Part {
+                destination: plain_destination(volumes, name, options.to)?,
+                path: path.to_owned(),
+                upload,
+            }]);
+        }
+    };
+    if let Some(name) = options.service {
+        let wanted = connected(volumes, name).unwrap_or_default();
+        exports.retain(|it| {
+            current(it, &wanted).is_some()
+                || it.volume.id == name
+                || it.volume.users.iter().any(|it| it == name)
+        });
+    }
+    let mut parts: Vec<Part> = exports.iter().filter_map(|it| Part::of(it, volumes)).collect();
+    parts.retain(|it| directory.is_none() || it.path.file_name() == path.file_name());
+    match (options.volume, &mut parts[..]) {
+        (_, []) => return Err(format!("{} contains no such volumes", path.display()).into()),
+        (None, _) => {}
+        (Some(name), [part]) => {
+            let old = std::mem::replace(&mut part.destination, plain_destination(volumes, name, options.to)?)
+                .item
+                .source;
+            for marker in &mut part.upload.markers {
+                (marker.source, marker.identity) =
+                    (marker.source.replacen(&old, &part.destination.item.source, 1), Default::default());
+            }
+        }
+        (Some(_), _) => {
+            return Err(
+                format!("{} has several volumes; specify one of its tar files", path.display()).into()
+            );
+        }
+    }
+    Ok(parts)
+}
+
+/// Replaces the data of volumes, or creates them.
+///
+/// # Errors
+/// The input is damaged, or an import is refused or undone.
+pub async fn run(cluster: &Cluster, path: &Path, options: Options<'_>, consent: Consent) -> Result {
+    let (volumes, machines, mut parts) = (super::list(cluster).await?, cluster.machines().await?, Vec::new());
+    for mut part in read_parts(path, &options, &volumes)? {
+        part.upload.owner = options.owner;
+        let machine = options.to.map_or_else(|| part.destination.machine(&volumes, &machines), Ok)?;
+        parts.push((part, machine));
+    }
+    let mut imports = Vec::new();
+    for (parts, machine) in group(parts, &volumes) {
+        imports.push(Import::check(cluster, parts, machine).await?);
+    }
+    if consent.approves(&cluster.context, &imports.iter().flat_map(Import::describe).collect::<Vec<_>>())? {
+        for import in &imports {
+            import.run(cluster).await?;
+            import.planned.wait_for_services(cluster).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,7 @@
+//! Application data under the real planners and volume rules, on simulated disks.
+
+mod host;
+mod operator;
+mod scenarios;
+mod sequences;
+mod world;

@@ -1,0 +1,41 @@
+//! The records that outlast a reboot, so that pinned replicas get their network while the store has no quorum.
+
+use std::time::Duration;
+
+use proa_network_model::{publish::Desired, records::Cluster, state::State};
+use tokio::sync::watch;
+
+const FILE: &str = "/var/lib/proa/netd/records.json";
+/// The wait for the store. fleetd has already waited before it starts a replica without it.
+pub const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest interval between two writes.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Saves the records until the task is dropped. Endpoints are left out: their addresses may be reused at any time.
+pub async fn save(mut records: watch::Receiver<Option<Cluster>>) {
+    let mut saved = None;
+    while records.changed().await.is_ok() {
+        let lasting = records.borrow_and_update().as_ref().map(|it| Cluster {
+            subnets: it.subnets.clone(),
+            addresses: it.addresses.clone(),
+            services: it.services.clone(),
+            ..Cluster::default()
+        });
+        if lasting.is_some() && lasting != saved {
+            let json = serde_json::to_vec(&lasting).expect("all keys serialize as strings");
+            if let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || proa_base::file::replace(FILE.as_ref(), &json)).await
+            {
+                tracing::warn!("cannot write {FILE}: {error}");
+            }
+            saved = lasting;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// The state from the saved records, if they give this machine a subnet.
+pub fn load(desired: &Desired) -> Option<State> {
+    let cluster: Cluster = serde_json::from_slice(&std::fs::read(FILE).ok()?).ok()?;
+    Some(State::new(desired.machine.clone(), desired.assigned_subnet(&cluster)?, cluster))
+}

@@ -1,0 +1,34 @@
+//! The only code that creates, seeds, replaces or deletes application data. [`proa_volume_model`] decides.
+//!
+//! `fleet-container` and proad both call it, and a file lock serializes their changes. All functions block.
+
+pub mod archive;
+mod child;
+mod error;
+pub mod files;
+pub mod job;
+pub mod markers;
+mod mounts;
+mod place;
+mod podman;
+pub mod prepare;
+pub mod report;
+mod seed;
+pub mod transfer;
+pub mod trash;
+mod users;
+
+pub use error::{Error, Result};
+pub use users::Claim;
+
+/// The tmpfs directory for locks and links.
+const RUNTIME_DIRECTORY: &str = "/run/proa-volumes";
+
+fn random_id() -> Result<String> {
+    let bytes: [u8; 6] = proa_base::random::random().map_err(Error::io("generate an ID"))?;
+    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+}
+
+fn now_unix_s() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}

@@ -1,0 +1,163 @@
+//! The passes of a move, with rsync.
+//!
+//! rsync skips a file whose size and modification time are unchanged. That misses programs that restore the time,
+//! and writes through `mmap`: only the first write to a clean page updates it. So each pass begins by syncing the
+//! source's file system, which makes all pages clean, and the next pass compares the content of every file whose
+//! inode has changed since then. On file systems without that guarantee, it compares all files.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, UNIX_EPOCH};
+
+use proa_volume_model::marker::Marker;
+use serde::{Deserialize, Serialize};
+
+use crate::place::{self, DATA, PRIVATE_PATTERN, Place};
+use crate::{Error, RUNTIME_DIRECTORY, Result, child, files, job, markers, now_unix_s};
+
+/// With more changed files, all are compared. Their names take at most a few dozen megabytes.
+const MAX_CHANGED: usize = 50_000;
+/// It covers coarse timestamps, writes that are under way, and small steps of the clock.
+const MARGIN_S: u64 = 2;
+/// rsync's exit statuses for files that changed or vanished while it ran.
+const CHANGED_STATUSES: [i32; 2] = [23, 24];
+
+/// The start of a pass, by the source's clock.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Cursor {
+    unix_s: u64,
+    /// The time of the boot. It changes if the machine reboots or its clock is set.
+    boot_unix_s: u64,
+}
+
+/// The source's side of one pass.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Offer {
+    /// The start of this pass.
+    pub cursor: Cursor,
+    /// A link to the data. rsync would expand wildcards in its real path.
+    link: PathBuf,
+    is_directory: bool,
+    /// The disk usage, in the first pass.
+    size_bytes: u64,
+    /// The files whose content must be compared; `None` for all.
+    changed: Option<Vec<OsString>>,
+    markers: Vec<Marker>,
+}
+
+/// The state of the data during a pass.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pass {
+    /// Its users run.
+    Live,
+    /// It is locked.
+    Final,
+}
+
+/// Begins a pass on the machine that has the data. `since` is the start of the last complete one.
+///
+/// # Errors
+/// This machine does not have the current data.
+pub fn offer(source: &str, since: Option<Cursor>) -> Result<Offer> {
+    let (path, unix_s) = (Place::current(source)?.path, now_unix_s());
+    let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
+    let uptime_s = uptime.split('.').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+    let cursor = Cursor { unix_s, boot_unix_s: unix_s.saturating_sub(uptime_s) };
+    files::sync_filesystem(&path)?;
+    let changed = since
+        .filter(|it| it.boot_unix_s.abs_diff(cursor.boot_unix_s) < MARGIN_S)
+        .and_then(|it| changed(&path, it));
+    let link = Path::new(RUNTIME_DIRECTORY)
+        .join(proa_volume_model::source::fingerprint(source.as_bytes()) + ".link");
+    let lock = markers::lock()?;
+    let _ = fs::remove_file(&link);
+    symlink(&path, &link).map_err(Error::file("create", &link))?;
+    drop(lock);
+    let size_bytes = if since.is_none() { place::measure(&path) } else { 0 };
+    Ok(Offer {
+        cursor,
+        link,
+        is_directory: path.is_dir(),
+        size_bytes,
+        changed,
+        markers: markers::below(source)?,
+    })
+}
+
+fn changed(path: &Path, since: Cursor) -> Option<Vec<OsString>> {
+    const TRACKING: [libc::c_long; 4] =
+        [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::BTRFS_SUPER_MAGIC, libc::OVERLAYFS_SUPER_MAGIC];
+    let root = path
+        .is_dir()
+        .then(|| File::open(path).ok())?
+        .filter(|it| TRACKING.contains(&place::filesystem_type(it)))?;
+    let device = root.metadata().ok()?.dev();
+    let is_changed =
+        |it: fs::Metadata| it.dev() != device || it.ctime().unsigned_abs() + MARGIN_S >= since.unix_s;
+    let changed =
+        place::walk(path).filter(|it| it.file_type().is_file() && it.metadata().map_or(true, is_changed));
+    let names = changed.filter_map(|it| Some(it.path().strip_prefix(path).ok()?.as_os_str().to_owned()));
+    Some(names.take(MAX_CHANGED).collect()).filter(|all: &Vec<_>| all.len() < MAX_CHANGED)
+}
+
+/// Makes rsync compare a staged file. It updates files in place, which would also change their other hard links.
+fn invalidate(path: &Path) -> std::io::Result<()> {
+    // The data may contain links to the machine's own files.
+    match path
+        .symlink_metadata()
+        .ok()
+        .filter(|it| it.is_file() && path.canonicalize().is_ok_and(|it| it == path))
+    {
+        Some(metadata) if metadata.nlink() > 1 => fs::remove_file(path),
+        Some(_) => File::open(path)?.set_modified(UNIX_EPOCH + Duration::new(86_401, 1)),
+        None => Ok(()),
+    }
+}
+
+/// Runs one pass for an item of a job. `shell` followed by `host` runs a command on the source's machine.
+///
+/// # Errors
+/// The copy fails, the disk is too full, or the job has ended.
+pub fn pull(id: u64, index: usize, (shell, host): (&str, &str), offer: Offer, pass: Pass) -> Result {
+    let directory = job::read(id)?.staged.get(index).ok_or(Error::Ended)?.directory.clone();
+    files::create_private_directory(&directory)?;
+    let data = directory.canonicalize().map_err(Error::file("read", &directory))?.join(DATA);
+    child::check_space(&directory, if data.exists() { 0 } else { offer.size_bytes })?;
+    match &offer.changed {
+        Some(names) => names
+            .iter()
+            .filter(|it| Path::new(it).is_relative())
+            .try_for_each(|it| invalidate(&data.join(it))),
+        None => place::walk(&data).try_for_each(|it| invalidate(it.path())),
+    }
+    .map_err(Error::file("update", &data))?;
+    let mut command = Command::new("rsync");
+    command.args([
+        "--archive",
+        "--hard-links",
+        "--acls",
+        "--xattrs",
+        "--sparse",
+        "--numeric-ids",
+        "--inplace",
+        "--delete",
+    ]);
+    command.args(["--modify-window=-1", "--blocking-io", &format!("--exclude=/{PRIVATE_PATTERN}")]);
+    command.args(["--rsh", shell]).args((!offer.is_directory).then_some("--copy-links")).stdin(Stdio::null());
+    command
+        .arg(format!("{host}:{}{}", offer.link.display(), if offer.is_directory { "/" } else { "" }))
+        .arg(&data);
+    match child::fill(command, &directory, &job::path(id))? {
+        Some((status, error)) if pass == Pass::Final || !CHANGED_STATUSES.contains(&status) => {
+            return Err(error);
+        }
+        Some(_) | None => files::sync_filesystem(&directory)?,
+    }
+    job::update(id, |_, job| {
+        (job.staged[index].is_complete, job.staged[index].markers) = (pass == Pass::Final, offer.markers);
+        Ok(())
+    })
+}
