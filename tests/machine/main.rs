@@ -42,3 +42,4 @@ mod update_cluster;
 mod update_itself;
 mod update_machines;
 mod update_power;
+mod volumes;
