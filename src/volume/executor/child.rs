@@ -48,6 +48,8 @@ pub fn fill(mut command: Command, directory: &Path, job: &Path) -> Result<Option
         }
         std::thread::sleep(POLL_INTERVAL);
     };
+    // A fast disk can fill up between two checks.
+    check_space(directory, 0)?;
     let error = || (status.code().unwrap_or(-1), failure(&command, &reader.join().unwrap_or_default()));
     Ok((!status.success()).then(error))
 }
