@@ -12,7 +12,7 @@ changed_areas() {
     for file in ${files:-$(git show --name-only --format=)}; do
         case $file in
         *.md) ;;
-        src/fleet/* | src/compose/* | src/network/* | applets/fleet* | tests/fleet/*) echo fleet ;;
+        src/fleet/* | src/volume/* | src/container/* | src/compose/* | src/network/* | applets/fleet* | tests/fleet/*) echo fleet ;;
         src/provision/model/* | tests/formats/*) echo formats ;;
         src/etcd/* | applets/etcd* | tests/store/*) echo store ;;
         src/update/* | release/* | applets/update* | applets/locksmith* | applets/omaha* | tests/update/*) echo update ;;

@@ -35,7 +35,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/update/engine", "proa-update-engine", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-update-disk", "proa-update-model", "proa-net", "proa-metrics"]),
     ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-update-model", "proa-net", "proa-metrics"]),
     ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
-    ("src/fleet/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon", "proa-volume-model", "proa-volume-executor"]),
+    ("src/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon", "proa-volume-model", "proa-volume-executor"]),
     ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-config"]),
     ("src/provision/agent", "proa-provision-agent", Kind::Io, &["proa-config", "proa-base", "proa-boot", "proa-key", "proa-provision-model"]),
     ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
@@ -144,8 +144,7 @@ fn crates_import_only_what_the_design_allows() {
 }
 
 /// The directories of `src`, lowest first.
-const LAYERS: &str =
-    "base key metrics config net etcd docker volume fleet network compose update boot provision admin";
+const LAYERS: &str = "base key metrics config net etcd docker volume fleet network container compose update boot provision admin";
 
 #[test]
 fn no_import_runs_upwards_between_directories() {
@@ -173,10 +172,7 @@ fn only_the_volume_executor_touches_application_data() {
         "STACKS_DIRECTORY",
     ];
     let importers = EDGES.iter().filter(|(.., allowed)| allowed.contains(&"proa-volume-executor"));
-    assert_eq!(
-        importers.map(|(dir, ..)| *dir).collect::<Vec<_>>(),
-        ["src/fleet/container", "src/admin/daemon"]
-    );
+    assert_eq!(importers.map(|(dir, ..)| *dir).collect::<Vec<_>>(), ["src/container", "src/admin/daemon"]);
     // `docker` passes the user's own commands on to podman.
     let is_checked =
         |dir: &str| ["src/admin", "src/fleet", "src/network", "applets"].iter().any(|it| dir.starts_with(it));
