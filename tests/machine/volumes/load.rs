@@ -99,35 +99,43 @@ fn postgresql_keeps_every_committed_row_through_moves_under_load() {
     println!("all {} committed rows survived three moves", committed.lines().count());
 }
 
-/// Prints the downtime beside that of a move that copies everything while the service is stopped.
 #[test]
 #[ignore = "benchmark: make bench-volumes"]
-fn benchmark_of_a_move_of_two_gibibytes() {
-    for files in [128, 2] {
-        // It rewrites 10 MiB of one of two files every second, and logs the host's uptime in between.
-        let size = 2048 / files;
-        let keys = format!(
-            "command: [sh, -c, 'while sleep 1; do [ ! -e /data/ready ] || dd if=/dev/urandom of=/data/$$((RANDOM % 2)) bs=1M count=10 \
+fn benchmark_with_small_files() {
+    time_a_move_of_two_gibibytes(128);
+}
+
+#[test]
+#[ignore = "benchmark: make bench-volumes"]
+fn benchmark_with_large_files() {
+    time_a_move_of_two_gibibytes(2);
+}
+
+/// Prints the downtime beside that of a move that copies everything while the service is stopped.
+fn time_a_move_of_two_gibibytes(files: u32) {
+    // It rewrites 10 MiB of one of two files every second, and logs the host's uptime in between.
+    let size = 2048 / files;
+    let keys = format!(
+        "command: [sh, -c, 'while sleep 1; do [ ! -e /data/ready ] || dd if=/dev/urandom of=/data/$$((RANDOM % 2)) bs=1M count=10 \
              seek=$$((RANDOM % ({size} - 10))) conv=notrunc status=none; done & while cat /proc/uptime; do sleep 0.05; done >>/log/alive']"
-        );
-        let Some(cluster) = start(&keys, |_| {}) else { return };
-        let (first, second) = (&cluster.machines[0], &cluster.machines[1]);
-        first.ask(&format!(
+    );
+    let Some(cluster) = start(&keys, |_| {}) else { return };
+    let (first, second) = (&cluster.machines[0], &cluster.machines[1]);
+    first.ask(&format!(
             "cd /var/lib/containers/storage/volumes/shop_data/_data
              for n in $(seq 0 $(({files} - 1))); do dd if=/dev/urandom of=$n bs=1M count={size}; done; sync; touch ready"
         ));
-        move_to(&cluster, 2);
-        let time = |line: String| line.split(' ').next().unwrap().parse::<f64>().unwrap();
-        let downtime =
-            time(second.wait_for("grep -m1 . /var/log/alive")) - time(first.ask("tail -n 1 /var/log/alive"));
-        print!("{}", second.ask("journalctl -o cat -u proad | grep 'a pass took'"));
-        first.ask("fleetctl scale shop-db=0; proactl trash purge -y --all; sync");
-        let started = Instant::now();
-        move_to(&cluster, 1);
-        let full = started.elapsed().as_secs_f64();
-        println!(
-            "{files} files: stopped for {downtime:.1} s; a full copy takes {full:.1} s; ratio {:.2}",
-            downtime / full
-        );
-    }
+    move_to(&cluster, 2);
+    let time = |line: String| line.split(' ').next().unwrap().parse::<f64>().unwrap();
+    let downtime =
+        time(second.wait_for("grep -m1 . /var/log/alive")) - time(first.ask("tail -n 1 /var/log/alive"));
+    print!("{}", second.ask("journalctl -o cat -u proad | grep 'a pass took'"));
+    first.ask("fleetctl scale shop-db=0; proactl trash purge -y --all; sync");
+    let started = Instant::now();
+    move_to(&cluster, 1);
+    let full = started.elapsed().as_secs_f64();
+    println!(
+        "{files} files: stopped for {downtime:.1} s; a full copy takes {full:.1} s; ratio {:.2}",
+        downtime / full
+    );
 }
