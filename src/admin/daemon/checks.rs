@@ -28,7 +28,8 @@ pub async fn run(daemon: &Daemon) -> Checks {
     static RUNNING: Mutex<()> = Mutex::const_new(());
     let _running = RUNNING.lock().await;
     let fsync_ms = fsync_ms().await;
-    let ((broken_links, blackholes), crash_loops) = tokio::join!(overlay(), crash_loops());
+    let ((broken_links, blackholes), crash_loops, failed_scripts) =
+        tokio::join!(overlay(), crash_loops(), probe(failed_scripts()));
     let address = proa_base::machine::advertised_address().ok();
     let local =
         proa_base::net::locals().unwrap_or_default().into_iter().find(|local| Some(local.address) == address);
@@ -44,11 +45,17 @@ pub async fn run(daemon: &Daemon) -> Checks {
         broken_links,
         blackholes,
         crash_loops: crash_loops.unwrap_or_default(),
+        failed_scripts: failed_scripts.unwrap_or_default(),
         certificates: files
             .chain(client)
             .filter_map(|path| Some((path.display().to_string(), identity::expiry(path)?)))
             .collect(),
     }
+}
+
+async fn failed_scripts() -> Result<Vec<String>> {
+    let table = systemctl("list-units --failed --plain --no-legend user-script-*.service").await?;
+    Ok(table.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
 }
 
 fn mtu(interface: &str) -> u32 {

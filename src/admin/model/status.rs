@@ -166,6 +166,8 @@ pub struct Checks {
     pub blackholes: Vec<String>,
     /// The restart counts of the units that keep restarting.
     pub crash_loops: BTreeMap<String, u32>,
+    /// The units of the user data's scripts that have failed since the boot.
+    pub failed_scripts: Vec<String>,
     /// The expiry of each configured certificate file, in Unix time.
     pub certificates: BTreeMap<String, u64>,
 }

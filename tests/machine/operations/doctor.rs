@@ -5,7 +5,12 @@ use proa_test_support::operator::Operator;
 /// A script that injects a fault, the finding, and a script that repairs it.
 pub type Fault = (&'static str, &'static str, &'static str);
 
-const ON_ANY_MACHINE: [Fault; 9] = [
+const ON_ANY_MACHINE: [Fault; 10] = [
+    (
+        "proactl exec -m $M3 -- systemd-run --unit user-script-9 /bin/false",
+        "[failed-script]",
+        "proactl exec -m $M3 systemctl reset-failed user-script-9",
+    ),
     ("proactl exec -m $M3 systemctl stop etcd", "[dead-member]", "proactl exec -m $M3 systemctl start etcd"),
     STUCK_LOCK,
     ("omahactl group halt canary bad disk", "[halted-rollout]", "omahactl group clear canary"),

@@ -124,6 +124,10 @@ fn health(name: &str, status: &Status, observation: &Observation, findings: &mut
 }
 
 fn probes(name: &str, checks: &Checks, observation: &Observation, findings: &mut Findings) {
+    for unit in &checks.failed_scripts {
+        let remedy = format!("read proactl logs -m {name} -u {unit}");
+        findings.warning("failed-script", format!("a script of the user data has failed on {name}"), remedy);
+    }
     if checks.fsync_ms >= SLOW_FSYNC_MS {
         let remedy = format!(
             "look for disk errors in proactl logs --kernel -m {name}; move I/O-heavy services or use a faster disk"
