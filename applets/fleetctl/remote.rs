@@ -254,9 +254,9 @@ impl Remote {
             };
             index = (index + 1) % self.endpoints.len();
             if !may_repeat || index == first {
-                break result.or_else(|error| refusal.ok_or(error))?;
+                break refusal.filter(|_| result.is_err()).unwrap_or(result)?;
             }
-            refusal = result.ok().or(refusal);
+            refusal = Some(result).filter(|it| !matches!(it, Err(client::Error::Connect { .. }))).or(refusal);
             self.current.set(index);
         };
         self.is_open.set(self.is_open.get() || answer.headers().contains_key(OPEN));

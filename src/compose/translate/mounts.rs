@@ -137,6 +137,12 @@ fn options(Item { node, read_only, .. }: Item) -> Vec<String> {
 /// The source of a mount, or `None` if the mount became a podman option.
 fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<MountSource>, String> {
     let node = item.node;
+    if target.trim_start_matches('/').find(':') == Some(1) {
+        return Err(
+            "invalid target; a single letter is read as a Windows drive, so use a longer volume name"
+                .to_owned(),
+        );
+    }
     if target == "/" || target.contains(':') {
         return Err("invalid target; expected a path below / without ':'".to_owned());
     }
