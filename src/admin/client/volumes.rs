@@ -90,11 +90,11 @@ pub async fn remove(cluster: &Cluster, name: &str, machines: Option<&[Machine]>,
         [volume] => volume,
         _ => return Err(format!("several machines have {name}; select one with -m MACHINE").into()),
     };
-    let plan = format!(
-        "Move {} on machine {} to the trash.",
-        label(&volume.name, volume.size_bytes),
-        volume.machine.short()
-    );
+    let copy = format!("{} on machine {}", label(&volume.name, volume.size_bytes), volume.machine.short());
+    let plan = match &volume.device {
+        Some(device) => format!("Remove {copy}. Its files stay in {device}."),
+        None => format!("Move {copy} to the trash."),
+    };
     if !consent.approves(&cluster.context, &[plan])? {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{is_default, marker::Identity, operation::Status, source};
+use crate::{is_default, marker::Identity, operation::Status, source, source::Backing};
 
 /// One machine's record in the store. It has no lease, because the data of a machine that is down still counts.
 ///
@@ -89,6 +89,16 @@ impl DataCopy {
     /// Whether a service or an operation has used it.
     pub fn is_identified(&self) -> bool {
         !self.identity.id.is_empty()
+    }
+
+    /// The directory or block device of its `driver_opts`, which keeps its files if the volume is removed.
+    pub fn device(&self) -> Option<&str> {
+        match Backing::of(self.identity.options.as_deref()) {
+            Backing::Directory(path) | Backing::Device(path) => {
+                Some(path).filter(|it| it.starts_with('/') && !it.starts_with("//"))
+            }
+            Backing::Local | Backing::None => None,
+        }
     }
 
     /// Whether it is known not to be the current copy.

@@ -31,6 +31,8 @@ pub struct Volume {
     pub copy: Option<State>,
     /// The identity of its data.
     pub data_id: Option<String>,
+    /// See [`crate::disk::DataCopy::device`].
+    pub device: Option<String>,
     /// Its disk usage at the last measurement.
     pub size_bytes: Option<u64>,
     /// The operation that concerns it.

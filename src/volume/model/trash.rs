@@ -30,6 +30,14 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Whether one command seems to have deleted both, as it does with the copies of a global service.
+    pub fn was_deleted_with(&self, other: &Self) -> bool {
+        const MAX_DELAY_S: u64 = 60;
+        self.reason == DELETED
+            && other.reason == DELETED
+            && self.removed_unix_s.abs_diff(other.removed_unix_s) < MAX_DELAY_S
+    }
+
     /// The part that viewers may read. The fingerprints of seeded files would let them guess passwords.
     #[must_use]
     pub fn public(self) -> Self {

@@ -65,19 +65,39 @@ fn data_of_every_kind_is_imported_moved_saved_and_restored_from_the_trash() {
     expect(first, "proactl volume import -y --volume '/srv/my [disk]' /old.tgz", 0, &["goes to the trash"]);
     assert_eq!(first.ask(READ), "brought data/image brought large\n");
     assert_eq!(first.ask("fleetctl exec shop-db find /disk -name rows"), "/disk/rows\n");
-    expect(first, "fleetctl down --volumes shop", 0, &["Cluster: ", "Move to the trash: shop_db_data-image"]);
+    expect(
+        first,
+        "fleetctl down --volumes shop",
+        0,
+        &["Cluster: ", "Move to the trash: shop_db_data-image", "Kept volume shop_large"],
+    );
     expect(first, "proactl trash restore -y shop:./data", 1, &["several copies"]);
     expect(first, "proactl trash purge -y -m 00000002", 0, &["Purged"]);
     assert_eq!(second.ask("find /var/lib/proa -name rows"), "");
     expect(first, "proactl trash restore -y shop 'shop:/srv/my [disk]'; fleetctl up /shop", 0, &["Restored"]);
     assert_eq!(first.ask(READ), "brought data/image disk large\n");
 
+    a_global_service_returns_from_the_trash(first, second);
     a_plain_unit_is_protected_too(first, second);
     a_dead_client_leaves_the_service_running(first);
     first.ask("proactl trash list | grep disk && proactl config set -y proad.trash-retention=1s");
     first.wait_for("[ \"$(proactl trash list -m 00000001 --json 2>&1)$(ls -A '/srv/my [disk]')\" = []rows ]");
     first.ask("fleetctl down shop && umount -l '/srv/my [disk]'");
     expect(first, "proactl volume import -y --volume '/srv/my [disk]' /old", 1, &["is not mounted"]);
+}
+
+fn a_global_service_returns_from_the_trash(first: &Machine, second: &Machine) {
+    let keys = "command: sh -c 'echo x >>/data/log; exec sleep 9999', deploy: {mode: global}, volumes: ['./data:/data']";
+    first.write("/all/compose.yaml", format!("services: {{agent: {{{BASE}, {keys}}}}}"));
+    for (count, command) in
+        [(1, "fleetctl down --volumes all && proactl trash restore -y all"), (2, "fleetctl down all")]
+    {
+        first.ask("fleetctl up /all");
+        for machine in [first, second] {
+            machine.wait_for(&format!("[ $(grep -c x /var/lib/proa/stacks/all/data/log) = {count} ]"));
+        }
+        first.ask(command);
+    }
 }
 
 fn failed_imports_change_nothing(machine: &Machine) {

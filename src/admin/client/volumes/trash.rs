@@ -45,8 +45,10 @@ fn select<'a>(all: &[(&'a Machine, Entry)], words: &[String]) -> Result<Vec<(&'a
     }
     let selected =
         Vec::from_iter(all.iter().filter(|(_, it)| words.iter().any(|word| matches(it, word))).cloned());
-    for (_, entry) in selected.iter().filter(|(_, it)| !words.contains(&it.id)) {
-        let copies = selected.iter().filter(|(_, it)| it.source == entry.source);
+    for (machine, entry) in selected.iter().filter(|(_, it)| !words.contains(&it.id)) {
+        let copies = selected.iter().filter(|(other, it)| {
+            it.source == entry.source && (other.id == machine.id || !it.was_deleted_with(entry))
+        });
         let copies = Vec::from_iter(
             copies.map(|(machine, it)| format!("{} ({} on {})", it.id, it.reason, machine.name)),
         );
@@ -66,28 +68,34 @@ fn describe(entry: &Entry) -> String {
     format!("{} from {}", label(&name(entry), entry.size_bytes), proa_base::utc::utc(entry.removed_unix_s))
 }
 
-/// Makes entries of one machine the current data of their volumes.
+/// Makes entries the current data of their volumes.
 ///
 /// # Errors
 /// The operation is refused or undone.
 pub async fn restore(cluster: &Cluster, machines: &[Machine], words: &[String], consent: Consent) -> Result {
     let (entries, volumes) = (select(&list(cluster, machines).await, words)?, super::list(cluster).await?);
-    let (machine, _) = *entries.first().ok_or("specify the entries to restore; see proactl trash list")?;
-    if entries.iter().any(|(other, _)| other.id != machine.id) {
-        return Err("the entries are on several machines; restore each machine's with -m MACHINE".into());
+    entries.first().ok_or("specify the entries to restore; see proactl trash list")?;
+    let (mut plan, mut operations) = (Vec::new(), Vec::new());
+    for machine in machines {
+        let (mut names, mut items) = (Vec::new(), Vec::new());
+        for (_, entry) in entries.iter().filter(|(it, _)| it.id == machine.id) {
+            let destination = Destination::of_trash(name(entry), entry, machine, &volumes);
+            plan.extend([format!("Restore {}.", describe(entry)), destination.describe(&machine.name)]);
+            items.push(Item { trash: Some(entry.id.clone()), ..destination.item });
+            names.push(destination.name);
+        }
+        if !items.is_empty() {
+            let planned = Planned::check(cluster, Kind::Restore, machine, items).await?;
+            plan.extend(planned.describe("while its data is replaced"));
+            operations.push((planned, names));
+        }
     }
-    let (mut plan, mut items) = (Vec::new(), Vec::new());
-    for (_, entry) in &entries {
-        let destination = Destination::of_trash(name(entry), entry, machine, &volumes);
-        plan.extend([format!("Restore {}.", describe(entry)), destination.describe(&machine.name)]);
-        items.push(Item { trash: Some(entry.id.clone()), ..destination.item });
-    }
-    let planned = Planned::check(cluster, Kind::Restore, machine, items).await?;
-    plan.extend(planned.describe("while its data is replaced"));
     if consent.approves(&cluster.context, &plan)? {
-        planned.run(cluster, async |_| Ok(())).await?;
-        entries.iter().for_each(|(_, it)| say(format!("Restored {} on {}", name(it), machine.name)));
-        planned.wait_for_services(cluster).await?;
+        for (planned, names) in operations {
+            planned.run(cluster, async |_| Ok(())).await?;
+            names.iter().for_each(|it| say(format!("Restored {it} on {}", planned.target.name)));
+            planned.wait_for_services(cluster).await?;
+        }
     }
     Ok(())
 }

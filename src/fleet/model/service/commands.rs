@@ -158,6 +158,11 @@ fn plan_down(
     let specs: Vec<_> = services.filter_map(|(service, _)| Some(&catalog.target(service)?.spec)).collect();
     // A rollback to a version from before `external: true` does not take a volume back.
     let is_owned = |it: &VolumeRecord| it.owned && volumes::is_owned(it, &specs);
+    // Its files would stay, and without its pin the service would start away from them.
+    let has_device = |it: &VolumeRecord| {
+        let copy = catalog.disks.get(&it.machine).and_then(|disk| disk.copies.get(&it.source));
+        copy.is_some_and(|it| it.device().is_some() && it.is_candidate())
+    };
     let (mut txns, mut report) = (volumes::update_ownership(catalog, stack, is_owned), Report::default());
     for (service, record) in catalog.services.iter().filter(|(service, _)| is_removed(service)) {
         let removing = ServiceRecord { removing: true, ..record.record.clone() };
@@ -176,8 +181,9 @@ fn plan_down(
     }
     // The location of a host directory or an external volume is kept with its data.
     let mut deleted = Vec::new();
-    for (id, volume) in
-        own.into_iter().filter(|(_, it)| fate == Volumes::Delete && is_owned(it) && !it.deleting)
+    for (id, volume) in own
+        .into_iter()
+        .filter(|(_, it)| fate == Volumes::Delete && is_owned(it) && !it.deleting && !has_device(it))
     {
         operations::check_idle(catalog, [&volume.source])?;
         match volumes::users(catalog, id).find(|user| !is_removed(user)) {

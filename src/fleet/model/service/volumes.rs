@@ -209,6 +209,20 @@ impl<'a> Group<'a> {
     }
 }
 
+/// The directories that `driver_opts` bind to volumes that do not exist yet. They may already hold data.
+fn new_devices<'a>(catalog: &Catalog, spec: &'a Spec) -> impl Iterator<Item = &'a str> {
+    let exists = |name: &String| {
+        catalog.volumes.contains_key(name)
+            || catalog.disks.values().any(|it| it.copies.get(name).is_some_and(|it| it.is_candidate()))
+    };
+    spec.volumes.iter().filter_map(move |it| {
+        match source::Backing::of(Some(create_options(spec, &it.source)?)) {
+            source::Backing::Directory(path) if !exists(&it.source) => Some(path),
+            _ => None,
+        }
+    })
+}
+
 /// Whether a unit stays on its machine during a drain, and so does not delay a reboot.
 pub fn stays_in_drain(cluster: &Cluster, unit: &UnitName) -> bool {
     let catalog = cluster.catalog();

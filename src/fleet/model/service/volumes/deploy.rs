@@ -80,7 +80,8 @@ fn check_options(
     {
         None => Ok(()),
         Some(options) => Err(format!(
-            "the volume {source} exists with other driver_opts ({}); keep those, or give it a new name and import its data",
+            "the volume {source} exists with other driver_opts ({}); keep those, give it a new name and import its data, \
+             or run fleetctl down and proactl volume remove {source}",
             if options.is_empty() { "none".to_owned() } else { Vec::from_iter(options).join(", ") }
         )),
     }

@@ -66,6 +66,7 @@ pub(super) fn entry(cluster: &Cluster, machine: MachineId, source: &str) -> Volu
         per_machine: false,
         copy: copy.map(|it| it.state),
         data_id: copy.filter(|it| it.is_identified()).map(|it| it.identity.id.clone()),
+        device: copy.and_then(|it| it.device()).map(str::to_owned),
         size_bytes: copy.and_then(|it| it.size_bytes),
         operation: cluster.catalog().operation_on(Some(machine), source).map(|(id, _)| id),
     }

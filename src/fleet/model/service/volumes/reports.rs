@@ -6,7 +6,7 @@ use proa_base::ids::MachineId;
 use proa_volume_model::disk::{DataCopy, Disk, Fate, State, Verdict};
 use proa_volume_model::source;
 
-use super::{id, input_paths};
+use super::{id, input_paths, new_devices};
 use crate::cluster::Cluster;
 use crate::service::catalog::Catalog;
 use crate::service::records::CatalogKey;
@@ -80,7 +80,12 @@ pub(crate) fn survey(catalog: &Catalog) -> Option<Step> {
         for spec in versions.map(|it| &it.spec).filter(|it| !it.global) {
             let unpinned =
                 spec.volumes.iter().filter(|it| !catalog.volumes.contains_key(&id(&service.stack, it)));
-            sources.extend(unpinned.map(|it| it.source.as_str()).chain(input_paths(spec)));
+            sources.extend(
+                unpinned
+                    .map(|it| it.source.as_str())
+                    .chain(input_paths(spec))
+                    .chain(new_devices(catalog, spec)),
+            );
         }
     }
     let old = catalog.survey.as_ref().map(|it| it.record.clone()).unwrap_or_default();

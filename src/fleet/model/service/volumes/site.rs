@@ -7,7 +7,7 @@ use proa_volume_model::disk::State;
 use proa_volume_model::location::{Location, Use, locate};
 use proa_volume_model::source;
 
-use super::{Group, input_paths, reports};
+use super::{Group, input_paths, new_devices, reports};
 use crate::cluster::Cluster;
 use crate::service::container::MountSource;
 use crate::service::{name::Name, spec::Spec};
@@ -46,7 +46,11 @@ impl Site {
             source: &it.source,
             read_only: it.read_only,
         });
-        let inputs = input_paths(spec).map(|source| Use { stack: "", source, read_only: true });
+        let inputs = input_paths(spec).chain(new_devices(catalog, spec)).map(|source| Use {
+            stack: "",
+            source,
+            read_only: true,
+        });
         for usage @ Use { source, .. } in unpinned.chain(inputs).filter(|_| !catalog.disks.is_empty()) {
             let disks = reports::disks(cluster);
             let is_old =

@@ -253,3 +253,13 @@ fn an_import_is_undone_if_the_old_machine_is_cut_off_meanwhile() {
     world.simulation.partition(1);
     assert_eq!((world.run(txns).as_str(), world.violation), ("1:db", None));
 }
+
+#[test]
+fn a_new_volume_follows_the_directory_of_its_driver_opts() {
+    let (mut world, mut definition) = (World::new(3), mounting("db", &["s_data"]));
+    let Workload::Container(container) = &mut definition.spec.workload else { unreachable!() };
+    let create = Some(vec!["--opt=o=bind".into(), "--opt=device=/srv/large".into()]);
+    container.mounts[0].source = MountSource::Volume { name: "s_data".into(), create };
+    world.host(3).data.insert("/srv/large".into(), 1);
+    assert_eq!(world.deploy("s-db", definition), "3:db");
+}
