@@ -87,15 +87,19 @@ async fn execute(remote: &Remote, moves: Vec<Move>) -> Result<(), Error> {
     Ok(())
 }
 
+/// For this long, a destination may still report the unit's failed stop from an earlier move.
+const REPORT_DELAY: Duration = Duration::from_secs(5);
+
 /// Waits for a partial drain and lifts its cordon, which cancels the handovers that have not succeeded.
 async fn finish(remote: &Remote, machine: &str, record: &CordonRecord) -> Result<(), Error> {
     let failed =
         |reason: &str| Error::NotMoved { machine: machine.to_owned(), reason: printable(reason).into() };
-    let deadline = Instant::now() + TIMEOUT;
+    let started = Instant::now();
     let remaining = loop {
         let cordon = remote.cordon(machine).await?.filter(|it| it.record == *record);
         let remaining = cordon.ok_or_else(|| failed("another command changed its cordon"))?.remaining;
-        if remaining.iter().all(|unit| !unit.reason.is_empty()) || Instant::now() > deadline {
+        let waited = started.elapsed();
+        if remaining.iter().all(|unit| !unit.reason.is_empty() && waited > REPORT_DELAY) || waited > TIMEOUT {
             break remaining;
         }
         sleep(LOOK).await;
