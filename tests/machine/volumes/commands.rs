@@ -88,10 +88,14 @@ fn data_of_every_kind_is_imported_moved_saved_and_restored_from_the_trash() {
 
 fn a_global_service_returns_from_the_trash(first: &Machine, second: &Machine) {
     let keys = "command: sh -c 'echo x >>/data/log; exec sleep 9999', deploy: {mode: global}, volumes: ['./data:/data']";
-    first.write("/all/compose.yaml", format!("services: {{agent: {{{BASE}, {keys}}}}}"));
-    for (count, command) in
-        [(1, "fleetctl down --volumes all && proactl trash restore -y all"), (2, "fleetctl down all")]
-    {
+    first.write(
+        "/all/compose.yaml",
+        format!("services: {{agent: {{image: plain, pull_policy: never, init: true, {keys}}}}}"),
+    );
+    for (count, command) in [
+        (1, "fleetctl down --volumes all && proactl trash restore -y all"),
+        (2, "fleetctl down --volumes all"),
+    ] {
         first.ask("fleetctl up /all");
         for machine in [first, second] {
             machine.wait_for(&format!("[ $(grep -c x /var/lib/proa/stacks/all/data/log) = {count} ]"));
