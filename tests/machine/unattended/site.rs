@@ -18,7 +18,7 @@ pub const CDROM: &str = "-drive file=FILE,format=raw,if=none,id=cd,media=cdrom -
 pub const MAC_PREFIX: [u8; 3] = [0xbc, 0x24, 0x11];
 
 /// Emulated members would spend most of their CPU time on the default heartbeats.
-const SLOW_TIMERS: &str = "--set etcd.heartbeat-interval=300 --set etcd.election-timeout=3000";
+const SLOW_TIMERS: &str = "--set etcd.heartbeat-interval=600 --set etcd.election-timeout=3000";
 
 pub struct Site {
     pub operator: Operator,
