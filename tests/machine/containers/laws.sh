@@ -21,9 +21,10 @@ containers() { docker ps --all --quiet | wc -l; }
 left() { echo "$(alive) processes, $(mounts) mounts, $(spaces) networks, $(containers) containers"; }
 nothing='0 processes, 0 mounts, 0 networks, 0 containers'
 
-# Asks until the answer is as wanted, for at most a minute.
+# Asks until the answer is as wanted, for at most three minutes. On a busy emulated machine, the first request
+# to the API alone takes one.
 wait_for() { # command wanted
-    local end=$((SECONDS + 60)) got
+    local end=$((SECONDS + 180)) got
     while got=$($1) && [ "$got" != "$2" ]; do
         [ $SECONDS -lt $end ] || { echo "$got"; return 1; }
         sleep 0.5
