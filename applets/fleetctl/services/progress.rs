@@ -16,7 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use super::{Error, Remote, lists, message, statuses};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Polls back off, because they compete with the deployment for the CPU of small machines. They delay the result by at
+/// most a twentieth of the time that it has taken.
+const POLL_BACKOFF_DIVISOR: u32 = 20;
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which the API may fail, or every remaining service may be stuck. It covers a failover.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each poll reads all replicas, so a stack with thousands is polled less often.
@@ -56,7 +60,8 @@ pub async fn wait(
             }
             Err(_) => {}
         }
-        sleep(POLL_INTERVAL.max(PAUSE_PER_REPLICA * printed.len() as u32)).await;
+        let interval = (started.elapsed() / POLL_BACKOFF_DIVISOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+        sleep(interval.max(PAUSE_PER_REPLICA * printed.len() as u32)).await;
     };
     let mut has_failed = false;
     for change in &report.changes {
