@@ -36,8 +36,8 @@ pub fn command_line(size: u8, accel: Accel, extra: &str) -> String {
         "ip=10.0.2.15::10.0.2.2:255.255.255.0::eth1:off".to_owned(),
     ];
     if accel == Accel::Tcg {
-        // Several emulated machines on few cores stall for a second now and then.
-        words.extend(["etcd.heartbeat-interval=300".to_owned(), "etcd.election-timeout=3000".to_owned()]);
+        // Several emulated machines on few cores stall for a second now and then, and each heartbeat is expensive.
+        words.extend(["etcd.heartbeat-interval=600".to_owned(), "etcd.election-timeout=3000".to_owned()]);
     }
     if !extra.is_empty() {
         words.push(extra.to_owned());

@@ -168,7 +168,8 @@ impl Bench {
         Fleet { proa: proa(), endpoint: self.cluster.machines[number].fleet_endpoint(), identity: None }
     }
 
-    fn consoles(&self) -> String {
+    /// The last lines of each console.
+    pub fn consoles(&self) -> String {
         let tail = |text: String| {
             let lines: Vec<&str> = text.lines().collect();
             lines[lines.len().saturating_sub(40)..].join("\n")

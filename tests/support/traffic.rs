@@ -1,4 +1,7 @@
 //! A client that starts 20 requests a second, each on a new connection and without retries.
+//!
+//! `PROA_REQUESTS_PER_S` sets another rate. The client does not wait for responses, so a rate that saturates emulated
+//! machines leaves them no CPU time for anything else.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,7 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const INTERVAL: Duration = Duration::from_millis(50);
+const REQUESTS_PER_S: u32 = 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The outcome of one request.
@@ -42,7 +45,8 @@ pub fn get(address: &str) -> io::Result<String> {
 
 /// Sends requests to the addresses in turn while `event` runs.
 pub fn record<T>(addresses: &[&str], event: impl FnOnce() -> T) -> (T, Vec<Sample>) {
-    record_every(INTERVAL, addresses, event)
+    let rate = std::env::var("PROA_REQUESTS_PER_S").map_or(REQUESTS_PER_S, |it| it.parse().unwrap());
+    record_every(Duration::from_secs(1) / rate, addresses, event)
 }
 
 /// Like [`record`], at another rate.

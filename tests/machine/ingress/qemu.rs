@@ -22,14 +22,18 @@ use proa_test_support::{
 use super::{COMPOSE, DAEMONS, PAGE, survive_power_cut, wait_for_pages};
 
 /// Boots the machines, deploys the application, and runs `test` with the addresses of its port and its route.
-fn with_application(prepare: impl FnOnce(&Publisher, &Path), test: impl FnOnce(&mut Bench, &[&str])) {
+fn with_application(
+    parameters: &str,
+    prepare: impl FnOnce(&Publisher, &Path),
+    test: impl FnOnce(&mut Bench, &[&str]),
+) {
     if !has_image() {
         return;
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     registry::serve(&listener, &image_dir().join("demo-images")).unwrap();
     let mirror = ([10, 0, 2, 2], listener.local_addr().unwrap().port()).into();
-    let parameters = format!("network.floating-ip={FLOATING_IP} update.boot-deadline=240s");
+    let parameters = format!("network.floating-ip={FLOATING_IP} update.boot-deadline=240s {parameters}");
     let mut bench = Bench::boot_with(3, &registry::with_mirror(&parameters, mirror), prepare);
     let ports = free_ports(2).unwrap();
     let _router = Router::start(bench.cluster.hub(), &[(ports[0], 8080), (ports[1], 80)]).unwrap();
@@ -56,6 +60,7 @@ fn with_file(bench: &Bench, command: &str, name: &str, text: &str) -> Result<Str
 fn up(bench: &Bench, variables: &str) -> Result<String, String> {
     fs::write(bench.dir().join(".env"), variables).unwrap();
     with_file(bench, "up --timeout 10m", "compose.yaml", COMPOSE)
+        .map_err(|error| format!("{error}\n{:?}\n{}", bench.fleet(0).ask(&["list-units"]), bench.consoles()))
 }
 
 /// Runs a script on all machines, and returns their consoles once it has succeeded.
@@ -95,6 +100,7 @@ fn assert_encrypted(bench: &Bench) {
 #[test]
 fn deployments_lose_no_request_and_a_power_cut_only_those_of_a_few_seconds() {
     with_application(
+        "update.poll-interval=1h update.lock-interval=30s",
         |_, _| {},
         |bench, addresses| {
             without_failures("deploy, failed deploy, secret change, scale", addresses, || {
@@ -124,6 +130,7 @@ fn deployments_lose_no_request_and_a_power_cut_only_those_of_a_few_seconds() {
 fn an_os_update_and_outages_of_the_daemons_lose_no_request() {
     let new = version(1);
     with_application(
+        "update.poll-interval=15s update.lock-interval=5s",
         |publisher, image| publisher.make(image, &new, None),
         |bench, addresses| {
             without_failures("OS update of all machines", addresses, || {
