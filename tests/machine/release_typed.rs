@@ -48,7 +48,7 @@ fn a_release_is_made_and_published() {
 fn type_in(home: &Path, script: &str) -> String {
     let mut bash = Command::new("bash");
     // Not what cargo tells its tests, nor the keys of whoever runs them.
-    let kept = ["PATH", "RUSTUP_TOOLCHAIN", "PROA_CACHE"];
+    let kept = ["PATH", "RUSTUP_TOOLCHAIN", "PROA_CACHE", "PROA_COMMIT"];
     bash.args(["-euc", script])
         .env_clear()
         .envs(env::vars_os().filter(|(name, _)| kept.iter().any(|kept| name == kept)));
