@@ -3,7 +3,7 @@
 use std::{path::Path, process::ExitCode};
 
 use proa_base::usage::{Argument, Usage};
-use proa_fleet_container::{cleanup, pull, remove_volume, run, serve_exec};
+use proa_fleet_container::{cleanup, pull, remove_volume, run, send_blocks, serve_exec};
 
 use crate::Applet;
 
@@ -20,6 +20,7 @@ fn usage() -> Usage {
         command("pull", "Pull a service's image and report its digest."),
         command("remove-volume", "Move a named volume or a stack's data directory to the trash."),
         Usage::new("exec", "Serve one fleetctl exec session on the socket passed by systemd."),
+        Usage::new("send-blocks", "Send the changed blocks of one file to the target of a volume move."),
     ];
     let about = "Run the containers of services. The units that fleetd generates call this command.";
     Usage { commands, ..Usage::new(APPLET.name, about) }.with_examples(&[
@@ -28,6 +29,7 @@ fn usage() -> Usage {
         "fleet-container pull /run/fleet/units/shop-web@7.service",
         "fleet-container remove-volume /run/fleet/units/remove-data.service",
         "fleet-container exec",
+        "fleet-container send-blocks",
     ])
 }
 
@@ -41,6 +43,7 @@ fn main(args: Vec<String>) -> ExitCode {
         ["pull", file] => pull(Path::new(file)).map(|()| 0),
         ["remove-volume", file] => remove_volume(Path::new(file)).map(|()| 0),
         ["exec"] => serve_exec().map(|()| 0),
+        ["send-blocks"] => send_blocks().map(|()| 0).map_err(Into::into),
         [command @ ("run" | "cleanup" | "pull" | "remove-volume"), ..] => {
             eprintln!("{}: {command} expects exactly one unit file", APPLET.name);
             return ExitCode::FAILURE;

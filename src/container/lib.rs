@@ -25,4 +25,5 @@ pub use error::Error;
 pub use exec::serve_exec;
 pub use image::pull;
 pub use mounts::remove_volume;
+pub use proa_volume_executor::blocks::serve as send_blocks;
 pub use run::run;

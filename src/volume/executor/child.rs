@@ -40,7 +40,7 @@ pub fn fill(mut command: Command, directory: &Path, job: &Path) -> Result<Option
         if let Some(status) = child.try_wait().map_err(Error::io("wait for a child process"))? {
             break status;
         }
-        if let Err(error) = if job.exists() { check_space(directory, 0) } else { Err(Error::Ended) } {
+        if let Err(error) = check_job(directory, job) {
             // SAFETY: no pointer is involved, and the child has not been reaped, so the group is its own.
             unsafe { libc::killpg(child.id().cast_signed(), libc::SIGKILL) };
             let _ = child.wait();
@@ -52,6 +52,11 @@ pub fn fill(mut command: Command, directory: &Path, job: &Path) -> Result<Option
     check_space(directory, 0)?;
     let error = || (status.code().unwrap_or(-1), failure(&command, &reader.join().unwrap_or_default()));
     Ok((!status.success()).then(error))
+}
+
+/// Checks that a job may continue to fill `directory`.
+pub fn check_job(directory: &Path, job: &Path) -> Result {
+    if job.exists() { check_space(directory, 0) } else { Err(Error::Ended) }
 }
 
 /// Checks that 2 % of a file system, up to 1 GiB, stay free after `needed_bytes` more.

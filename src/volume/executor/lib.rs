@@ -3,6 +3,7 @@
 //! `fleet-container` and proad both call it, and a file lock serializes their changes. All functions block.
 
 pub mod archive;
+pub mod blocks;
 mod child;
 mod error;
 pub mod files;

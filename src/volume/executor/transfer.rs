@@ -16,7 +16,7 @@ use proa_volume_model::marker::Marker;
 use serde::{Deserialize, Serialize};
 
 use crate::place::{self, DATA, PRIVATE_PATTERN, Place};
-use crate::{Error, RUNTIME_DIRECTORY, Result, child, files, job, markers, now_unix_s};
+use crate::{Error, RUNTIME_DIRECTORY, Result, blocks, child, files, job, markers, now_unix_s};
 
 /// With more changed files, all are compared. Their names take at most a few dozen megabytes.
 const MAX_CHANGED: usize = 50_000;
@@ -104,7 +104,8 @@ fn changed(path: &Path, since: Cursor) -> Option<Vec<OsString>> {
 }
 
 /// Makes rsync compare a staged file. It updates files in place, which would also change their other hard links.
-fn invalidate(path: &Path) -> std::io::Result<()> {
+/// `synchronize` may do that work for a large file, and returns whether it has.
+fn invalidate(path: &Path, synchronize: impl Fn(&Path) -> bool) -> std::io::Result<()> {
     // The data may contain links to the machine's own files.
     match path
         .symlink_metadata()
@@ -112,6 +113,7 @@ fn invalidate(path: &Path) -> std::io::Result<()> {
         .filter(|it| it.is_file() && path.canonicalize().is_ok_and(|it| it == path))
     {
         Some(metadata) if metadata.nlink() > 1 => fs::remove_file(path),
+        Some(metadata) if metadata.len() >= blocks::MIN_FILE_BYTES && synchronize(path) => Ok(()),
         Some(_) => File::open(path)?.set_modified(UNIX_EPOCH + Duration::new(86_401, 1)),
         None => Ok(()),
     }
@@ -126,12 +128,22 @@ pub fn pull(id: u64, index: usize, (shell, host): (&str, &str), offer: Offer, pa
     files::create_private_directory(&directory)?;
     let data = directory.canonicalize().map_err(Error::file("read", &directory))?.join(DATA);
     child::check_space(&directory, if data.exists() { 0 } else { offer.size_bytes })?;
+    let check = || child::check_job(&directory, &job::path(id));
+    let synchronize = |path: &Path| {
+        let (mut sender, name) = (Command::new("env"), path.strip_prefix(&data).unwrap_or(path));
+        sender.args(shell.split(' ')).args([host, "fleet-container", "send-blocks"]);
+        pass == Pass::Final
+            && check().is_ok()
+            && blocks::pull(sender, (&offer.link, name), path, check)
+                .inspect_err(|error| eprintln!("cannot compare {name:?} by blocks, using rsync: {error}"))
+                .is_ok()
+    };
     match &offer.changed {
         Some(names) => names
             .iter()
             .filter(|it| Path::new(it).is_relative())
-            .try_for_each(|it| invalidate(&data.join(it))),
-        None => place::walk(&data).try_for_each(|it| invalidate(it.path())),
+            .try_for_each(|it| invalidate(&data.join(it), synchronize)),
+        None => place::walk(&data).try_for_each(|it| invalidate(it.path(), synchronize)),
     }
     .map_err(Error::file("update", &data))?;
     let mut command = Command::new("rsync");

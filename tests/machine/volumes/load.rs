@@ -36,20 +36,33 @@ fn move_to(cluster: &Cluster, number: usize) {
 
 #[test]
 fn a_move_keeps_writes_that_change_neither_size_nor_time() {
+    move_a_mapped_file(4096);
+}
+
+#[test]
+fn a_move_compares_a_large_file_by_blocks() {
+    let Some(cluster) = move_a_mapped_file(64 << 20) else { return };
+    cluster.machines[0].wait_for("proactl audit | grep fleet-container");
+    // rsync would make up for a failure.
+    cluster.machines[1].ask("! journalctl -u proad | grep 'using rsync'");
+}
+
+fn move_a_mapped_file(size_bytes: u32) -> Option<Cluster> {
     let compile = |cluster: &Cluster| {
         for path in cluster.machines.iter().map(|it| it.host_path("/var/log/mapped")) {
             run(&format!(
-                "cc -static -Wall -Wextra -Werror tests/machine/volumes/mapped.c -o {}",
+                "cc -static -Wall -Wextra -Werror -DSIZE_BYTES={size_bytes} tests/machine/volumes/mapped.c -o {}",
                 path.display()
             ));
         }
     };
-    let Some(cluster) = start("command: sh -c 'exec /log/mapped >/log/values'", compile) else { return };
+    let cluster = start("command: sh -c 'exec /log/mapped >/log/values'", compile)?;
     move_to(&cluster, 2);
     let value = |index: usize, name| {
         cluster.machines[index].wait_for(&format!("sed -n 's/{name} //p' /var/log/values | grep ."))
     };
     assert_eq!(value(0, "last"), value(1, "first"));
+    Some(cluster)
 }
 
 #[test]

@@ -13,7 +13,7 @@ static void stop(int number) { stopping = number; }
 int main(void) {
     const struct timespec times[2] = {{1, 0}, {1, 0}};
     int file = open("/data/counter", O_RDWR | O_CREAT, 0600);
-    if (file < 0 || posix_fallocate(file, 0, 4096) != 0) return 1;
+    if (file < 0 || posix_fallocate(file, 0, SIZE_BYTES) != 0) return 1;
     volatile long *counter = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     signal(SIGTERM, stop);
     dprintf(1, "first %ld\n", *counter);
