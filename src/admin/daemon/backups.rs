@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proa_admin_client::{About, Error, Result, now_unix_ms, wire::Temporary};
-use proa_admin_model::backup::{Backup, RETRY_S, Trigger, expired, is_due};
+use proa_admin_model::backup::{Backup, RETRY_S, Trigger, expired, is_due, reserve_bytes};
 use proa_etcd_api::etcdserverpb::{RangeRequest, StatusRequest};
 use proa_etcd_member::snapshot::{Hash, Snapshot};
 use tokio::{fs, io::AsyncWriteExt};
@@ -14,8 +14,6 @@ use tokio::{fs, io::AsyncWriteExt};
 use crate::system::{blocking, load, lock, machine_id, save};
 use crate::{daemon::Daemon, inventory, recovery};
 
-/// A backup leaves this part of the disk to the store and containers.
-const FREE_PERCENT: u64 = 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn path(daemon: &Daemon, name: &str, extension: &str) -> PathBuf {
@@ -104,10 +102,12 @@ async fn download(daemon: &Daemon, path: &Path) -> Result<u64> {
         .await
         .about(path.display())?;
     let disk = proa_base::disk::usage(path)?;
-    let spare_bytes = disk.available_bytes.saturating_sub(disk.size_bytes / 100 * FREE_PERCENT);
+    let reserve_bytes = reserve_bytes(disk.size_bytes);
+    let spare_bytes = disk.available_bytes.saturating_sub(reserve_bytes);
     let full = || {
         format!(
-            "the snapshot would leave less than {FREE_PERCENT}% of the disk free; free space or set proad.backup-directory"
+            "the snapshot would leave less than {} MiB of the disk free; free space or set proad.backup-directory",
+            reserve_bytes >> 20
         )
     };
     if client.status(StatusRequest {}).await?.db_size_in_use.unsigned_abs() > spare_bytes {

@@ -95,6 +95,12 @@ pub struct Export {
     pub markers: Vec<Marker>,
 }
 
+/// The free space that a snapshot leaves to the store and containers. Without the upper limit, a large disk would
+/// refuse backups and recoveries with hundreds of gigabytes to spare.
+pub fn reserve_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / 10).min(2 << 30)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,6 +132,11 @@ mod tests {
         let backups = [Backup::default(), requested(1), requested(2), requested(3)];
         assert_eq!(expired(&backups, 2), [&backups[1]]);
         assert!(is_due(&backups, 100, 100));
+    }
+
+    #[test]
+    fn the_reserve_does_not_grow_with_a_large_disk() {
+        assert_eq!([5 << 30, 250 << 30, 4 << 40].map(reserve_bytes), [512 << 20, 2 << 30, 2 << 30]);
     }
 
     #[test]
