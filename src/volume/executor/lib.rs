@@ -4,6 +4,7 @@
 
 pub mod archive;
 pub mod blocks;
+mod changes;
 mod child;
 mod error;
 pub mod files;

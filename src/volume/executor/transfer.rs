@@ -3,7 +3,7 @@
 //! rsync skips a file whose size and modification time are unchanged. That misses programs that restore the time,
 //! and writes through `mmap`: only the first write to a clean page updates it. So each pass begins by syncing the
 //! source's file system, which makes all pages clean, and the next pass compares the content of every file whose
-//! inode has changed since then. On file systems without that guarantee, it compares all files.
+//! inode or path has changed since then. On file systems without that guarantee, it compares all files.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -16,10 +16,8 @@ use proa_volume_model::marker::Marker;
 use serde::{Deserialize, Serialize};
 
 use crate::place::{self, DATA, PRIVATE_PATTERN, Place};
-use crate::{Error, RUNTIME_DIRECTORY, Result, blocks, child, files, job, markers, now_unix_s};
+use crate::{Error, RUNTIME_DIRECTORY, Result, blocks, changes, child, files, job, markers, now_unix_s};
 
-/// With more changed files, all are compared. Their names take at most a few dozen megabytes.
-const MAX_CHANGED: usize = 50_000;
 /// It covers coarse timestamps, writes that are under way, and small steps of the clock.
 const MARGIN_S: u64 = 2;
 /// rsync's exit statuses for files that changed or vanished while it ran.
@@ -67,15 +65,22 @@ pub fn offer(source: &str, since: Option<Cursor>) -> Result<Offer> {
     let uptime_s = uptime.split('.').next().and_then(|it| it.parse().ok()).unwrap_or(0);
     let cursor = Cursor { unix_s, boot_unix_s: unix_s.saturating_sub(uptime_s) };
     files::sync_filesystem(&path)?;
-    let changed = since
-        .filter(|it| it.boot_unix_s.abs_diff(cursor.boot_unix_s) < MARGIN_S)
-        .and_then(|it| changed(&path, it));
     let link = Path::new(RUNTIME_DIRECTORY)
         .join(proa_volume_model::source::fingerprint(source.as_bytes()) + ".link");
     let lock = markers::lock()?;
     let _ = fs::remove_file(&link);
     symlink(&path, &link).map_err(Error::file("create", &link))?;
     drop(lock);
+    let (record, directories) = (link.with_extension("directories"), changes::directories(&path));
+    // A pass may be repeated, so a directory counts as stable only if every pass has seen it.
+    let stable = match since {
+        None => directories,
+        Some(_) => &directories & &files::load(&record)?.unwrap_or_default(),
+    };
+    files::save(&record, &stable)?;
+    let changed = since
+        .filter(|it| it.boot_unix_s.abs_diff(cursor.boot_unix_s) < MARGIN_S && changes::are_tracked(&path))
+        .and_then(|it| changes::list(&path, it.unix_s.saturating_sub(MARGIN_S), &stable));
     let size_bytes = if since.is_none() { place::measure(&path) } else { 0 };
     Ok(Offer {
         cursor,
@@ -85,22 +90,6 @@ pub fn offer(source: &str, since: Option<Cursor>) -> Result<Offer> {
         changed,
         markers: markers::below(source)?,
     })
-}
-
-fn changed(path: &Path, since: Cursor) -> Option<Vec<OsString>> {
-    const TRACKING: [libc::c_long; 4] =
-        [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::BTRFS_SUPER_MAGIC, libc::OVERLAYFS_SUPER_MAGIC];
-    let root = path
-        .is_dir()
-        .then(|| File::open(path).ok())?
-        .filter(|it| TRACKING.contains(&place::filesystem_type(it)))?;
-    let device = root.metadata().ok()?.dev();
-    let is_changed =
-        |it: fs::Metadata| it.dev() != device || it.ctime().unsigned_abs() + MARGIN_S >= since.unix_s;
-    let changed =
-        place::walk(path).filter(|it| it.file_type().is_file() && it.metadata().map_or(true, is_changed));
-    let names = changed.filter_map(|it| Some(it.path().strip_prefix(path).ok()?.as_os_str().to_owned()));
-    Some(names.take(MAX_CHANGED).collect()).filter(|all: &Vec<_>| all.len() < MAX_CHANGED)
 }
 
 /// Makes rsync compare a staged file. It updates files in place, which would also change their other hard links.
