@@ -3,8 +3,8 @@
 //! rsync reads a changed file three times, mostly one side after the other, to find data that has shifted. Databases
 //! write in place, so here both machines read the file once, at the same time.
 //!
-//! The receiver sends a [`Request`] and gets a [`Header`], each as a line of JSON. It then streams a hash for every
-//! block. The sender responds to each with [`SAME`], or with [`CHANGED`] and the block.
+//! The receiver sends a `Request` and gets a `Header`, each as a line of JSON. It then streams a hash for every
+//! block. The sender responds to each with `SAME`, or with `CHANGED` and the block.
 
 use std::ffi::OsString;
 use std::fs::File;
