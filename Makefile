@@ -11,6 +11,7 @@
 #   make bench-services    time the start and rolling update of 30 replicas (REPLICAS=N, NOMAD=binary)
 #   make bench-volumes     measure how long a volume move stops its service
 #   make bench-backups     time a backup beside restic alone
+#   make bench-builds      time an edit's deployment beside podman build and a rolling update
 #   make bench-network     benchmark the service network and HTTPS (PROXIES=directory with caddy and traefik)
 #   make profile           profile the store's CPU time under load
 #   make image             build build/proa.img, its kernel, initrd and SBOM
@@ -19,10 +20,14 @@
 #   make units UNITS=DIR   run the unit files in DIR, with placeholder container images
 #   make stacks STACKS=DIR compare the Compose projects in DIR with docker-compose, and deploy them
 #   make updates           test good and bad updates, and power failures, in virtual machines
+#   make soak              run an hour of random deployments, backups and faults (MINUTES=N, SEED=N)
 #   make operations        test all of proactl's tasks on virtual machines
 #   make provisioning      test the installation media, disk controllers and user data in virtual machines
 #   make screenshots       regenerate the pictures of the dashboard
 #   make release           build and sign update payloads; publish them if OMAHA_SERVER is set
+#   make dist              build everything to publish in build/dist, from a clean tree and current packages
+#   make outdated          list the image's Debian packages that have updates (LIST=packages.list of another image)
+#   make audit             check the Rust dependencies for security advisories
 #   make delta OLD=binary  print the size of a delta update from another binary
 #   make check             check formatting, lints and API documentation
 
@@ -50,7 +55,7 @@ export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build test-programs image media package package-check release delta run check unit crates differential clients simulation cluster units stacks updates operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-volumes bench-backups bench-network load profile clean
+.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build test-programs image media package package-check release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks updates soak operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -79,7 +84,7 @@ demo-images: tools
 
 slow: setup rocksdb jemalloc
 
-differential clients units stacks updates operations provisioning screenshots bench bench-store bench-services bench-volumes bench-backups bench-network profile: setup
+differential clients units stacks updates soak operations provisioning screenshots bench bench-store bench-services bench-volumes bench-backups bench-builds bench-network profile: setup
 
 build: rocksdb jemalloc
 	@$(with_libraries) buildroot/progress.sh programs \
@@ -101,6 +106,18 @@ package-check: package
 release: image
 	buildroot/release.sh
 
+dist: tools
+	@buildroot/dist.sh
+
+outdated:
+	@buildroot/outdated.sh $(if $(LIST),"$(LIST)")
+
+# Not part of `check`: it downloads the advisory database, so its result changes without a commit.
+audit:
+	@cargo audit --version >/dev/null 2>&1 || \
+		{ echo 'audit: cargo-audit is not installed; run `cargo install --locked cargo-audit`' >&2; exit 1; }
+	cargo audit
+
 delta: image
 	@buildroot/payload-sizes.sh $(OLD)
 
@@ -116,6 +133,7 @@ check: slow
 	tests/dashboard/check.sh
 	luacheck --quiet --std lua54 --read-globals core -- src/network/model/actions.lua
 	$(cargo) clippy --workspace --all-targets --locked -- -D warnings
+	promtool test rules tests/prometheus/alerts_test.yml
 	RUSTDOCFLAGS="-D warnings" $(cargo) doc --workspace --no-deps --locked
 
 # Everything that needs no image.
@@ -161,6 +179,9 @@ stacks: image
 updates: image
 	$(machine_test) --include-ignored update_machines:: update_cluster:: update_power::
 
+soak: image
+	PROA_SOAK_MINUTES=$(or $(MINUTES),60) PROA_SEED=$(or $(SEED),$$RANDOM) $(machine_test) --ignored soak::
+
 operations: image
 	$(machine_test) --ignored operations::
 
@@ -205,6 +226,9 @@ bench-volumes: image
 
 bench-backups: image
 	$(machine_test) --ignored backups::benchmark
+
+bench-builds: image
+	$(machine_test) --ignored delivery::benchmark
 
 bench-network: image
 	PROA_PROXIES="$(abspath $(PROXIES))" $(machine_test) --ignored service_network::scale:: ingress::benchmark::

@@ -14,7 +14,10 @@ const NO_UNWINDING: &str =
 fn main() {
     commit::main();
     println!("cargo:rerun-if-changed=build.rs");
-    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+    // These flags need the linker and the C library of a machine's build.
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release")
+        && env::var_os("CARGO_FEATURE_MACHINE").is_some()
+    {
         // Templates of C++ and generics of Rust leave many twins. Nothing here
         // tells functions apart by their address.
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");

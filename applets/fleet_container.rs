@@ -3,7 +3,10 @@
 use std::{path::Path, process::ExitCode};
 
 use proa_base::usage::{Argument, Usage};
-use proa_fleet_container::{cleanup, pull, remove_volume, run, send_blocks, serve_backups, serve_exec};
+use proa_fleet_container::images::job;
+use proa_fleet_container::{
+    cleanup, pull, remove_volume, run, run_attached, send_blocks, serve_backups, serve_exec,
+};
 
 use crate::Applet;
 
@@ -16,10 +19,16 @@ fn usage() -> Usage {
     let command = |name, about| Usage { arguments: vec![unit_file], ..Usage::new(name, about) };
     let commands = vec![
         command("run", "Run a replica's container, report its health, and exit with its status."),
+        command("run-attached", "Run a one-off container for the fleetctl run that attaches to it."),
         command("cleanup", "Remove the container and files that a replica has left behind."),
         command("pull", "Pull a service's image and report its digest."),
         command("remove-volume", "Move a named volume or a stack's data directory to the trash."),
         Usage::new("exec", "Serve one fleetctl exec session on the socket passed by systemd."),
+        Usage {
+            arguments: vec![Argument { help: "the timeout", ..Argument::list("SECONDS")[0] }],
+            ..Usage::new("build", "Build or load the image that proad passes on standard input.")
+        },
+        Usage::new("build-cleanup", "Remove the containers and files that a build has left behind."),
         Usage::new("send-blocks", "Send the changed blocks of one file to the target of a volume move."),
         Usage {
             arguments: vec![Argument { help: "the target's directory", ..Argument::list("DIRECTORY")[0] }],
@@ -32,6 +41,9 @@ fn usage() -> Usage {
         "fleet-container cleanup /run/fleet/units/shop-web@7.service",
         "fleet-container pull /run/fleet/units/shop-web@7.service",
         "fleet-container remove-volume /run/fleet/units/remove-data.service",
+        "fleet-container run-attached /run/fleet/units/shop-web-run-5f1c@1.service",
+        "fleet-container build 3600",
+        "fleet-container build-cleanup",
         "fleet-container exec",
         "fleet-container send-blocks",
         "fleet-container serve-backups /srv/backups",
@@ -47,10 +59,15 @@ fn main(args: Vec<String>) -> ExitCode {
         ["cleanup", file] => cleanup(Path::new(file)).map(|()| 0),
         ["pull", file] => pull(Path::new(file)).map(|()| 0),
         ["remove-volume", file] => remove_volume(Path::new(file)).map(|()| 0),
+        ["run-attached", file] => run_attached(Path::new(file)).map(|()| 0),
+        ["build", seconds] if seconds.parse::<u64>().is_ok() => {
+            job::run(std::time::Duration::from_secs(seconds.parse().unwrap_or_default())).map(|()| 0)
+        }
+        ["build-cleanup"] => job::clean_up().map(|()| 0),
         ["exec"] => serve_exec().map(|()| 0),
         ["send-blocks"] => send_blocks().map(|()| 0).map_err(Into::into),
         ["serve-backups", directory] => serve_backups(directory).map(|()| 0).map_err(Into::into),
-        [command @ ("run" | "cleanup" | "pull" | "remove-volume"), ..] => {
+        [command @ ("run" | "run-attached" | "cleanup" | "pull" | "remove-volume"), ..] => {
             eprintln!("{}: {command} expects exactly one unit file", APPLET.name);
             return ExitCode::FAILURE;
         }

@@ -86,7 +86,8 @@ fn main(args: Vec<String>) -> ExitCode {
 fn wrong(words: &str) -> Option<String> {
     let fault = proa_boot::check_words(words).err();
     let words = cmdline::parse(words);
-    if let Some(word) = words.iter().find(|word| word.key != "proa.key" && proa_boot::holds_key(word)) {
+    if let Some(word) = words.iter().find(|word| word.key != "proa.key" && proa_admin_model::holds_key(word))
+    {
         // A parameter without a value is the key itself, which must not be printed.
         let name = if word.value.is_some() && word.key.len() < 32 { &word.key } else { "" };
         let hint = "did you mean proa.key? Write proa.key=KEY, without spaces";

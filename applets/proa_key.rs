@@ -20,6 +20,7 @@ use proa_base::{
     usage::Usage,
     utc::utc,
 };
+#[cfg(feature = "machine")]
 use proa_etcd_server::{config::unauthenticated_ports, settings::settle_here};
 use proa_key::{Authority, ClusterKey, Keys, Role, check_name};
 use proa_net::tls::{Pass, STALE_FOR, TlsError, read_keys};
@@ -226,9 +227,16 @@ fn as_json(keys: Option<&Keys>, open_ports: &[String]) -> serde_json::Value {
 }
 
 /// The store's ports that the key does not protect, by the settings that the machine starts it with.
+#[cfg(feature = "machine")]
 fn open_ports() -> Vec<String> {
     let settled = settle_here(&[], crate::etcd::FILE.as_ref());
     settled.map(|settled| unauthenticated_ports(&settled.settings)).unwrap_or_default()
+}
+
+/// The client-only build has no store.
+#[cfg(not(feature = "machine"))]
+fn open_ports() -> Vec<String> {
+    Vec::new()
 }
 
 fn warn(warning: &str) {
@@ -262,6 +270,9 @@ fn go_by(text: &str) -> Result<String, Box<dyn std::error::Error>> {
     let path = machine::key_file();
     // One that cannot be used has closed the store to everybody, and is replaced.
     let before = read_keys(&path).ok();
+    // The disks accept the new keys first. proad removes the old ones afterwards.
+    #[cfg(feature = "machine")]
+    proa_boot::encryption::enroll(&keys.including(before.as_ref()))?;
     file::replace_secret(&path, keys.render().as_bytes())
         .map_err(|error| format!("cannot write {}; the key is unchanged: {error}", path.display()))?;
     // What was started without a key, or tells others how it is reached, has to start anew.

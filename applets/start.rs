@@ -2,8 +2,12 @@
 
 use crate::Applet;
 use argh::EarlyExit;
-use std::{error::Error, future::Future, io, process::ExitCode};
-use tokio::runtime::Runtime;
+use std::process::ExitCode;
+#[cfg(feature = "machine")]
+use {
+    std::{error::Error, io},
+    tokio::runtime::Runtime,
+};
 
 /// Ends a command whose line is a question about it, or is wrong: help goes to
 /// standard output, what is wrong to standard error on one line.
@@ -12,6 +16,7 @@ pub fn early(applet: &Applet, args: &[String], exit: &EarlyExit) -> ExitCode {
 }
 
 /// Whether a daemon's first argument is `version`, which it then prints.
+#[cfg(feature = "machine")]
 pub fn prints_version(name: &str, args: &[String]) -> bool {
     let is_version = args.first().is_some_and(|word| word.trim_start_matches('-') == "version");
     if is_version {
@@ -21,6 +26,7 @@ pub fn prints_version(name: &str, args: &[String]) -> bool {
 }
 
 /// Offers a daemon's metrics to the machine API, if systemd has started it on a machine.
+#[cfg(feature = "machine")]
 pub fn serve_metrics(name: &str) {
     let is_system_service = proa_base::copied::is_machine() && std::os::unix::process::parent_id() == 1;
     if is_system_service && let Err(error) = proa_metrics::serve(name) {
@@ -29,6 +35,7 @@ pub fn serve_metrics(name: &str) {
 }
 
 /// Runs a daemon until it ends.
+#[cfg(feature = "machine")]
 pub fn daemon<E: Error>(
     name: &str,
     runtime: io::Result<Runtime>,

@@ -12,14 +12,18 @@ mirror() {
 debian=$(mirror Debian http://deb.debian.org/debian/)
 debian_security=$(mirror Debian-Security http://deb.debian.org/debian-security/)
 
-# What the image is made of.
-image_suites() {
-    echo "deb $debian trixie main non-free-firmware"
-    echo "deb $debian_security trixie-security main non-free-firmware"
+# Prints the sources of a Debian release and of its security updates: suites CODENAME
+suites() {
+    echo "deb $debian $1 main non-free-firmware"
+    echo "deb $debian_security $1-security main non-free-firmware"
 }
 
+# What the image is made of.
+image_suites() { suites trixie; }
+
 # Gives apt the folder $1 for its own things and the lines of standard input as sources, and
-# fetches their lists. `apt_options` are then those of each further call.
+# fetches their lists. `apt_options` are then those of each further call. Other arguments go to
+# `apt-get update`, which only warns about an unreachable mirror unless it gets --error-on=any.
 apt_home() {
     mkdir -p "$1"/{lists,archives}/partial
     sed "s,^deb ,deb [signed-by=$keyring] ," >"$1/sources.list"
@@ -32,5 +36,5 @@ apt_home() {
         # The folder belongs to who runs this; apt's own user could not write there.
         -o APT::Sandbox::User="$(id -un)"
     )
-    apt-get -qq "${apt_options[@]}" update
+    apt-get -qq "${apt_options[@]}" "${@:2}" update
 }

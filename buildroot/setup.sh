@@ -66,10 +66,14 @@ if [ "${1:-}" = tests ]; then
         ovmf dnsmasq-base ipxe-qemu
         # the bus that tests meet the daemons on, and the clients of others on it
         bsdutils dbus-daemon libglib2.0-bin systemd
+        # a TPM, a key server, and another computer that opens an encrypted disk
+        swtpm tang socat cryptsetup-bin
         # what the tests compare with
         cgpt curl docker-registry etcd-client etcd-server file gdisk
         # an ACME server, and the load generator for HTTPS
         pebble wrk
+        # promtool, which tests the alert rules
+        prometheus
         # the linter for the proxy's actions
         lua-check
         # the other ends of SSH and NFS
@@ -85,8 +89,11 @@ if [ "${1:-}" = tests ]; then
     )
     # What may be there from elsewhere than Debian, which would then refuse its own.
     command -v node >/dev/null && command -v npm >/dev/null || packages+=(nodejs npm)
+    command -v git >/dev/null || packages+=(git)
     python3 -c 'import ensurepip, venv' 2>/dev/null || packages+=(python3-venv)
 fi
+# `setup.sh cross` adds what compiles and runs the client for arm64.
+[ "${1:-}" != cross ] || packages+=(gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user)
 
 # dpkg-query fails for a package that it does not know, and has named the others then.
 installed=$(dpkg-query -W -f '${db:Status-Status} ${Package}\n' "${packages[@]}" 2>/dev/null |
@@ -119,9 +126,10 @@ if [ ${#missing[@]} -gt 0 ]; then
         install || { tail -n 15 "$log" >&2; echo "setup: apt-get could not install ${missing[*]}" >&2; exit 1; }
     fi
     # These packages start servers of their own on this host, which nobody asked for.
-    for pair in etcd-server:etcd docker-registry:docker-registry nfs-ganesha:nfs-ganesha rpcbind:rpcbind; do
+    for pair in etcd-server:etcd docker-registry:docker-registry nfs-ganesha:nfs-ganesha prometheus:prometheus \
+        rpcbind:rpcbind tang:tangd.socket; do
         if [[ " ${missing[*]} " == *" ${pair%:*} "* ]] && [ -d /run/systemd/system ]; then
-            "${as_root[@]}" systemctl --quiet disable --now "${pair#*:}.service" || true
+            "${as_root[@]}" systemctl --quiet disable --now "${pair#*:}" || true
         fi
     done
 fi

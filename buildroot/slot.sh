@@ -45,10 +45,12 @@ usr/lib/os-release -200
 usr/bin/proa -300
 ENDFILE
 often_changed='pathname(usr/bin/proa) || subpathname(usr/lib/systemd) || subpathname(usr/lib/x86_64-linux-gnu)'
+# The download compresses these small, similar files much better together.
+similar='subpathname(usr/share/licenses) || subpathname(usr/share/zoneinfo)'
 rm -f "$out" "$out.part"
 mksquashfs "$tree" "$out.part" -quiet -no-progress -all-root -noappend -no-xattrs -no-exports \
     -no-fragments -noI -noF -noX -comp zstd -Xcompression-level "${PROA_SLOT_LEVEL:-15}" -sort "$order" \
-    -action "uncompressed @ $often_changed" >/dev/null
+    -action "uncompressed @ $often_changed || $similar" >/dev/null
 "$release_tool" seal "$out.part" --version "$version"
 [ "$(stat -c %s "$out.part")" -le $most_bytes ] ||
     fail "the root file system is larger than a slot of $((most_bytes >> 20)) MiB"

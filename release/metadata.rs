@@ -89,6 +89,7 @@ pub fn release(wanted: Wanted) -> Result<Release, Error> {
         minimum: wanted.minimum,
         root_hash,
         slot_bytes: verity::sealed_bytes(slot.superblock.data_blocks),
+        unlocks_luks2: slot.has_name("unlocks-luks2"),
         payloads,
     })
 }

@@ -36,6 +36,30 @@ impl Slot {
         bytes.truncate(data_bytes);
         Ok(Self { data: bytes, superblock })
     }
+
+    /// Whether a directory has an entry with this name. `buildroot/slot.sh` does not compress the directory table.
+    ///
+    /// Source: the kernel's `fs/squashfs/squashfs_fs.h`.
+    pub fn has_name(&self, name: &str) -> bool {
+        const DIRECTORY_TABLE_OFFSET: usize = 72;
+        const UNCOMPRESSED: u16 = 0x8000;
+        let start = self
+            .data
+            .get(DIRECTORY_TABLE_OFFSET..)
+            .and_then(<[u8]>::first_chunk)
+            .map(|it| u64::from_le_bytes(*it));
+        let mut rest = start.and_then(|it| self.data.get(usize::try_from(it).ok()?..)).unwrap_or_default();
+        let mut table = Vec::new();
+        while let Some((header, blocks)) = rest.split_first_chunk()
+            && let Some(length) = u16::from_le_bytes(*header).checked_sub(UNCOMPRESSED)
+            && let Some((block, later)) = blocks.split_at_checked(length.into())
+        {
+            table.extend_from_slice(block);
+            rest = later;
+        }
+        let entry = [&(name.len() as u16 - 1).to_le_bytes(), name.as_bytes()].concat();
+        table.windows(entry.len()).any(|it| it == entry)
+    }
 }
 
 /// Puts the hash tree of `version` behind the squashfs in the file at `path`, in place

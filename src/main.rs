@@ -2,6 +2,7 @@
 
 mod cluster;
 mod links;
+#[cfg(target_os = "linux")]
 mod names;
 
 use proa_applets::APPLETS;

@@ -8,6 +8,7 @@ mod completion;
 mod dialect;
 mod discovery;
 mod endpoints;
+#[cfg(feature = "machine")]
 pub mod etcdutl;
 mod failure;
 mod go;
@@ -321,7 +322,7 @@ fn places(words: &[String]) -> Option<Vec<usize>> {
 /// The version of etcd whose command set this is, as `etcd --version` has the
 /// server's: scripts compare it.
 fn versions(api: &str) -> String {
-    let (etcd, proa) = (proa_etcd_member::PROTOCOL_VERSION, proa_base::version::full());
+    let (etcd, proa) = (proa_etcd_api::PROTOCOL_VERSION, proa_base::version::full());
     format!("etcdctl version: {etcd}\nAPI version: {api}\nProa: {proa}\n")
 }
 

@@ -8,12 +8,12 @@ use proa_base::flags;
 
 use super::compose::{Config, Verify};
 use super::globals::{self, command_word, with_globals_first};
-use super::old_flags;
 use super::services::args::{
     Down, History, ListRoutes, ListServices, ListVolumes, Replace, RetryCertificate, Rollback, Scale, Unpin,
     Up,
 };
 use super::services::secrets::{Login, Logout, Secret};
+use super::{old_flags, services};
 
 /// Run and manage services and units on the cluster.
 #[derive(FromArgs, ArgsInfo, Debug)]
@@ -55,6 +55,18 @@ pub struct Fleetctl {
     /// verify SSH host keys (the default); append =false to accept any key
     #[argh(switch)]
     pub strict_host_key_checking: bool,
+    /// a file of the Compose project; repeat to merge several; -f only before the command
+    #[argh(option, short = 'f')]
+    pub file: Vec<String>,
+    /// name of the Compose project; -p only before the command
+    #[argh(option, short = 'p')]
+    pub project_name: Option<String>,
+    /// profile to activate; can be repeated
+    #[argh(option)]
+    pub profile: Vec<String>,
+    /// file of variables to read instead of .env; can be repeated
+    #[argh(option)]
+    pub env_file: Vec<String>,
     /// print the version
     #[argh(switch)]
     pub version: bool,
@@ -62,85 +74,55 @@ pub struct Fleetctl {
     pub command: Option<Command>,
 }
 
-/// What to do.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand)]
 pub enum Command {
-    /// See [`Cat`].
+    Build(services::build::Build),
     Cat(Cat),
-    /// See [`Config`].
     Config(Config),
-    /// See [`Cordon`].
     Cordon(Cordon),
-    /// See [`Destroy`].
+    Cp(services::copy::Cp),
     Destroy(Destroy),
-    /// See [`Down`].
     Down(Down),
-    /// See [`Drain`].
     Drain(Drain),
-    /// See [`super::exec::Exec`].
+    Events(services::logs::Events),
     Exec(super::exec::Exec),
-    /// See [`FdForward`].
     FdForward(FdForward),
-    /// See [`History`].
     History(History),
-    /// See [`Journal`].
+    Image(services::image::Image),
     Journal(Journal),
-    /// See [`ListMachines`].
     ListMachines(ListMachines),
-    /// See [`ListServices`].
-    ListServices(ListServices),
-    /// See [`ListUnitFiles`].
-    ListUnitFiles(ListUnitFiles),
-    /// See [`ListUnits`].
-    ListUnits(ListUnits),
-    /// See [`ListRoutes`].
     ListRoutes(ListRoutes),
-    /// See [`ListVolumes`].
+    ListServices(ListServices),
+    ListUnitFiles(ListUnitFiles),
+    ListUnits(ListUnits),
     ListVolumes(ListVolumes),
-    /// See [`Load`].
     Load(Load),
-    /// See [`Login`].
     Login(Login),
-    /// See [`Logout`].
     Logout(Logout),
-    /// See [`super::moves::MoveUnits`].
+    Logs(services::logs::Logs),
     Move(super::moves::MoveUnits),
-    /// See [`super::moves::Rebalance`].
+    PortForward(services::port_forward::PortForward),
+    Ps(services::ps::Ps),
     Rebalance(super::moves::Rebalance),
-    /// See [`Restart`].
-    Restart(Restart),
-    /// See [`RetryCertificate`].
-    RetryCertificate(RetryCertificate),
-    /// See [`Rollback`].
-    Rollback(Rollback),
-    /// See [`Scale`].
-    Scale(Scale),
-    /// See [`Secret`].
-    Secret(Secret),
-    /// See [`super::ssh::Ssh`].
-    Ssh(super::ssh::Ssh),
-    /// See [`Start`].
-    Start(Start),
-    /// See [`Status`].
-    Status(Status),
-    /// See [`Stop`].
-    Stop(Stop),
-    /// See [`Submit`].
-    Submit(Submit),
-    /// See [`Uncordon`].
-    Uncordon(Uncordon),
-    /// See [`Unload`].
-    Unload(Unload),
-    /// See [`Replace`].
     Replace(Replace),
-    /// See [`Unpin`].
+    Restart(Restart),
+    RetryCertificate(RetryCertificate),
+    Rollback(Rollback),
+    Run(services::run::Run),
+    Scale(Scale),
+    Secret(Secret),
+    Ssh(super::ssh::Ssh),
+    Start(Start),
+    Stats(services::stats::Stats),
+    Status(Status),
+    Stop(Stop),
+    Submit(Submit),
+    Uncordon(Uncordon),
+    Unload(Unload),
     Unpin(Unpin),
-    /// See [`Up`].
     Up(Up),
-    /// See [`Verify`].
     Verify(Verify),
-    /// See [`Version`].
     Version(Version),
 }
 
@@ -211,18 +193,27 @@ pub struct FdForward {
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "journal")]
 pub struct Journal {
-    /// number of recent lines to print (default 10)
-    #[argh(option, default = "10")]
-    pub lines: u32,
+    /// number of recent lines to print (default: 10, or all with --since)
+    #[argh(option)]
+    pub lines: Option<u32>,
     /// keep printing new log entries
     #[argh(switch, short = 'f')]
     pub follow: bool,
     /// output format: short, short-iso, short-precise, cat, json, verbose or with-unit (default short)
     #[argh(option, default = "String::from(\"short\")")]
     pub output: String,
+    /// only entries from this time on, such as 2h or 2027-01-31T12:00:00Z
+    #[argh(option, from_str_fn(services::logs::time))]
+    pub since: Option<u64>,
     /// unit, stateful replica, service or stack whose journal to print
     #[argh(positional)]
     pub unit: String,
+}
+
+impl Journal {
+    pub fn lines(&self) -> u32 {
+        self.lines.unwrap_or(if self.since.is_some() { proa_fleet_model::journal::MAX_LINES } else { 10 })
+    }
 }
 
 /// List the machines of the cluster.
@@ -297,7 +288,7 @@ pub struct Load {
     pub units: Vec<String>,
 }
 
-/// Restart units on their current machines, one at a time.
+/// Restart services by a rolling update, or units on their current machines, one at a time.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "restart")]
 pub struct Restart {
@@ -307,12 +298,12 @@ pub struct Restart {
     /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// unit names, or glob patterns that match existing units
+    /// services or stacks (default: the Compose project), or unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
 
-/// Schedule and start units. Local unit files and .container files are submitted first.
+/// Start stopped services, or schedule and start units. Local unit files and .container files are submitted first.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "start")]
 pub struct Start {
@@ -325,7 +316,7 @@ pub struct Start {
     /// replace the cluster's unit file with the local one
     #[argh(switch)]
     pub replace: bool,
-    /// unit names, unit files, or glob patterns that match existing units
+    /// services or stacks (default: the Compose project), or unit names, unit files, or glob patterns that match existing units
     #[argh(positional, arg_name = "units|files")]
     pub units: Vec<String>,
 }
@@ -339,7 +330,7 @@ pub struct Status {
     pub units: Vec<String>,
 }
 
-/// Stop units but keep them scheduled on their machines.
+/// Stop services but keep their settings and data, or stop units but keep them scheduled on their machines.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "stop")]
 pub struct Stop {
@@ -349,7 +340,7 @@ pub struct Stop {
     /// maximum number of status checks while waiting; 0 means no limit
     #[argh(option, default = "0")]
     pub block_attempts: u64,
-    /// unit names, or glob patterns that match existing units
+    /// services or stacks (default: the Compose project), or unit names, or glob patterns that match existing units
     #[argh(positional)]
     pub units: Vec<String>,
 }
@@ -396,7 +387,20 @@ pub struct Unload {
 pub struct Version {}
 
 /// Flags without a value, of all commands.
-const SWITCHES: [&str; 23] = [
+const SWITCHES: [&str; 36] = [
+    "all",
+    "build",
+    "detach",
+    "no-cache",
+    "no-color",
+    "no-deps",
+    "no-log-prefix",
+    "no-stream",
+    "quiet",
+    "rm",
+    "services",
+    "timestamps",
+    "wait",
     "dry-run",
     "pull",
     "force-recreate",
@@ -428,7 +432,7 @@ const SWITCHES: [&str; 23] = [
 /// What to print in place of doing anything, and whether that is a failure.
 pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fleetctl, EarlyExit> {
     let (args, host_key_checking) = globals::take_host_key_checking(args);
-    let words = old_flags::take_out(flags::normalise(&args, &SWITCHES))?;
+    let words = old_flags::take_out(flags::normalise(&globals::split_short_flags(&args), &SWITCHES))?;
     let words = with_globals_first(&words);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let words = match words.as_slice() {

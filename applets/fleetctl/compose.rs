@@ -1,11 +1,12 @@
 //! Loads Compose projects from the local file system, and the commands `config` and `verify`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::{env, ffi::OsString, fs, path::Path, sync::OnceLock};
 
 use argh::{ArgsInfo, FromArgs};
-use proa_compose::{Diagnostic, FileKind, Files, Metadata, Options, Project, STDIN};
+use proa_compose::{Build, Diagnostic, FileKind, Files, Metadata, Options, Project, STDIN};
 use proa_fleet_model::service::{container::Permissions, name::Name, spec::Stack, submit};
 
 use super::Error;
@@ -58,7 +59,7 @@ pub struct Verify {
 }
 
 /// The options that select a Compose project.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Selection {
     /// Files in merge order, directories, or `-`. Empty for Compose's default search.
     pub files: Vec<String>,
@@ -70,18 +71,96 @@ pub struct Selection {
     pub env_files: Vec<String>,
 }
 
+impl Selection {
+    /// Adds the options that follow the command to those before it.
+    pub fn with(
+        &self,
+        files: Vec<String>,
+        project: &Option<String>,
+        profiles: &[String],
+        env_files: &[String],
+    ) -> Self {
+        Self {
+            files: [self.files.clone(), files].concat(),
+            project: project.clone().or(self.project.clone()),
+            profiles: [&self.profiles, profiles].concat(),
+            env_files: [&self.env_files, env_files].concat(),
+        }
+    }
+
+    /// Whether no option is set.
+    pub fn is_default(&self) -> bool {
+        self.files.is_empty()
+            && self.project.is_none()
+            && self.profiles.is_empty()
+            && self.env_files.is_empty()
+    }
+}
+
 /// A translated project.
 pub struct Loaded {
     /// The active services.
     pub stack: Stack,
     /// The services that profiles disable.
     pub inactive: Vec<Name>,
+    /// The `build` sections.
+    pub builds: BTreeMap<Name, Build>,
+}
+
+impl Loaded {
+    /// The cluster-wide name of one of the project's services, from either of its names.
+    pub fn service(&self, word: &str) -> Result<Name, String> {
+        let names = [format!("{}-{word}", self.stack.name), word.to_owned()];
+        let found =
+            names.iter().filter_map(|it| it.parse().ok()).find(|it| self.stack.services.contains_key(it));
+        found.ok_or_else(|| {
+            let known =
+                self.stack.services.keys().map(|it| &it.as_str()[self.stack.name.as_str().len() + 1..]);
+            format!(
+                "the project {} has no service {word:?}; expected one of {}",
+                self.stack.name,
+                Vec::from_iter(known).join(", ")
+            )
+        })
+    }
+
+    /// [`Self::service`] for each word.
+    pub fn services(&self, words: &[String]) -> Result<Vec<Name>, String> {
+        words.iter().map(|it| self.service(it)).collect()
+    }
+
+    /// These services with their direct and indirect dependencies.
+    pub fn with_dependencies(&self, mut queue: Vec<Name>) -> BTreeSet<Name> {
+        let mut found = BTreeSet::new();
+        while let Some(name) = queue.pop() {
+            if let Some(service) = self.stack.services.get(&name).filter(|_| found.insert(name.clone())) {
+                queue.extend(service.spec.depends_on.keys().cloned());
+            }
+        }
+        found
+    }
+
+    /// Leaves all other services as they are in the cluster.
+    pub fn retain(&mut self, names: &BTreeSet<Name>) {
+        self.inactive.extend(self.stack.services.keys().filter(|it| !names.contains(it)).cloned());
+        self.stack.services.retain(|name, _| names.contains(name));
+    }
 }
 
 /// Replaces `-` in the arguments of a command that reads Compose files, because argh takes it for a flag.
 pub fn with_stdin_path<'a>(command: Option<&str>, words: Vec<&'a str>) -> Vec<&'a str> {
     let reads_compose = matches!(command, Some("config" | "down" | "up" | "verify"));
-    words.into_iter().map(|word| if reads_compose && word == STDIN { STDIN_PATH } else { word }).collect()
+    // Before any other command, it can only be the value of `-f`.
+    let end = if reads_compose {
+        words.len()
+    } else {
+        words.iter().position(|it| Some(*it) == command).unwrap_or(0)
+    };
+    words
+        .into_iter()
+        .enumerate()
+        .map(|(index, word)| if index < end && word == STDIN { STDIN_PATH } else { word })
+        .collect()
 }
 
 /// Whether a command-line argument refers to a Compose project.
@@ -94,12 +173,23 @@ pub fn is_compose(argument: &str) -> bool {
 }
 
 /// Reads and translates a project, and prints its warnings. The error has one line per problem.
-pub fn stack(selection: &Selection) -> Result<Loaded, String> {
-    let project = load(selection)?;
+/// The profiles of the `named` services are activated.
+pub fn stack(selection: &Selection, named: &[String]) -> Result<Loaded, String> {
+    let mut project = load(selection)?;
+    let profiles = Vec::from_iter(named.iter().filter_map(|it| project.profile_of(it)));
+    if !profiles.is_empty() {
+        let options = options(&selection.with(Vec::new(), &None, &profiles, &[]))?;
+        project =
+            proa_compose::load(&options, &LocalFiles, &mut Vec::new()).map_err(|error| error.to_string())?;
+    }
     match printing_warnings(|warnings| proa_compose::translate(&project, &LocalFiles, warnings)) {
         Ok(translation) => {
             submit::validate(&translation.stack).map_err(|error| error.message)?;
-            Ok(Loaded { stack: translation.stack, inactive: translation.inactive })
+            Ok(Loaded {
+                stack: translation.stack,
+                inactive: translation.inactive,
+                builds: translation.builds,
+            })
         }
         Err(errors) => Err(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")),
     }
@@ -111,13 +201,9 @@ pub fn project_name(selection: &Selection) -> Result<Name, String> {
 }
 
 /// Runs `fleetctl config`.
-pub fn config(args: &Config) -> Result<(), Error> {
-    let selection = Selection {
-        files: [&args.file[..], &args.files].concat(),
-        project: args.project_name.clone(),
-        profiles: args.profile.clone(),
-        env_files: args.env_file.clone(),
-    };
+pub fn config(outer: &Selection, args: &Config) -> Result<(), Error> {
+    let selection =
+        outer.with([&args.file[..], &args.files].concat(), &args.project_name, &args.profile, &args.env_file);
     let project = load(&selection).map_err(Error::Compose)?;
     let text = if args.json { format!("{:#}", project.to_json()) } else { project.to_yaml() };
     println!("{}", proa_base::text::printable_lines(&text));
@@ -125,23 +211,19 @@ pub fn config(args: &Config) -> Result<(), Error> {
 }
 
 /// Runs `fleetctl verify`.
-pub fn verify(args: &Verify) -> Result<(), Vec<Error>> {
+pub fn verify(outer: &Selection, args: &Verify) -> Result<(), Vec<Error>> {
     // `verify web` means web.service, even next to a directory named web.
     let is_project = |it: &String| is_compose(it) && !Path::new(&format!("{it}.service")).exists();
     let (files, units): (Vec<_>, Vec<_>) = args.files.iter().cloned().partition(is_project);
-    let selection = Selection {
-        files: [&args.file[..], &files].concat(),
-        project: args.project_name.clone(),
-        profiles: args.profile.clone(),
-        env_files: args.env_file.clone(),
-    };
+    let selection =
+        outer.with([&args.file[..], &files].concat(), &args.project_name, &args.profile, &args.env_file);
     let mut errors = Vec::new();
     if !units.is_empty() {
         errors = super::units::verify(&units).err().unwrap_or_default();
     }
     if units.is_empty() || !selection.files.is_empty() {
-        match stack(&selection) {
-            Ok(Loaded { stack, inactive }) => {
+        match stack(&selection, &[]) {
+            Ok(Loaded { stack, inactive, .. }) => {
                 println!("Project {} is valid", stack.name);
                 for name in inactive {
                     println!("Service {name} was skipped: its profile is not active");

@@ -2,7 +2,7 @@
 
 use std::{error::Error, path::PathBuf};
 
-use proa_fleet_daemon::client::Endpoint;
+use proa_fleet_client::client::Endpoint;
 use proa_net::tls::{Pass, TlsFiles};
 
 use super::args::Fleetctl;

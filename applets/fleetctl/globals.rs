@@ -19,6 +19,9 @@ pub const GLOBAL: [&str; 11] = [
     "known-hosts-file",
 ];
 
+/// The flags that select a Compose project. Only the long ones are moved, because `-f` also means `--follow`.
+pub const PROJECT: [&str; 6] = ["f", "file", "p", "project-name", "profile", "env-file"];
+
 /// Removes `--strict-host-key-checking[=BOOL]` and returns its value. argh has no switch that is on by default.
 pub fn take_host_key_checking(args: &[String]) -> (Vec<String>, Option<&str>) {
     let (own, rest) = args.split_at(args.iter().take_while(|word| *word != "--").count());
@@ -81,7 +84,10 @@ fn refuse(spelling: &str, value: &str, expected: &str) -> EarlyExit {
 /// The first argument that is neither a flag nor the value of a global flag.
 pub fn command_word<'a>(words: &[&'a str]) -> Option<&'a str> {
     match words {
-        [flag, _, rest @ ..] if flag.strip_prefix("--").is_some_and(|name| GLOBAL.contains(&name)) => {
+        [flag, _, rest @ ..]
+            if flag.starts_with('-')
+                && GLOBAL.iter().chain(&PROJECT).any(|name| *name == flag.trim_start_matches('-')) =>
+        {
             command_word(rest)
         }
         [flag, rest @ ..] if flag.starts_with('-') => command_word(rest),
@@ -93,6 +99,11 @@ pub fn command_word<'a>(words: &[&'a str]) -> Option<&'a str> {
 pub fn with_globals_first(words: &[String]) -> Vec<String> {
     let mut first = Vec::new();
     let mut rest = Vec::new();
+    // These commands have the project's flags themselves, and the order of their files counts.
+    let command = command_word(&Vec::from_iter(words.iter().map(String::as_str)));
+    let is_own = |name| {
+        matches!(command, Some("up" | "verify" | "config")) || (command == Some("down") && name != "profile")
+    };
     let mut words = words.iter();
     while let Some(word) = words.next() {
         match word.strip_prefix("--") {
@@ -100,7 +111,7 @@ pub fn with_globals_first(words: &[String]) -> Vec<String> {
                 rest.push(word.clone());
                 rest.extend(words.by_ref().cloned());
             }
-            Some(name) if GLOBAL.contains(&name) => {
+            Some(name) if GLOBAL.contains(&name) || (PROJECT.contains(&name) && !is_own(name)) => {
                 first.push(word.clone());
                 first.extend(words.next().cloned());
             }
@@ -110,4 +121,17 @@ pub fn with_globals_first(words: &[String]) -> Vec<String> {
     }
     first.extend(rest);
     first
+}
+
+/// Separates Compose's joined short flags, up to a `--`. Any other word with one dash is a long flag, as in Go.
+pub fn split_short_flags(words: &[String]) -> Vec<String> {
+    let (own, rest) = words.split_at(words.iter().take_while(|word| *word != "--").count());
+    let split = |word: &String| match word.as_str() {
+        "-aq" | "-qa" | "-ft" | "-tf" => word.chars().skip(1).map(|it| format!("-{it}")).collect(),
+        _ => match word.strip_prefix("-n").filter(|it| it.parse::<u32>().is_ok()) {
+            Some(count) => vec!["-n".into(), count.into()],
+            None => vec![word.clone()],
+        },
+    };
+    own.iter().flat_map(split).chain(rest.iter().cloned()).collect()
 }

@@ -16,6 +16,7 @@ mod remote;
 mod services;
 mod show;
 mod ssh;
+mod transfer;
 mod units;
 mod wait;
 
@@ -214,6 +215,17 @@ fn usage() -> Usage {
         "fleetctl version",
         "fleetctl up compose.yaml",
         "fleetctl down shop",
+        "fleetctl build --pull web",
+        "fleetctl ps --all",
+        "fleetctl logs --since 30m -f web",
+        "fleetctl events --since 2h",
+        "fleetctl stats --no-stream",
+        "fleetctl run --rm web ./manage.py migrate",
+        "fleetctl cp web:/tmp/report.pdf .",
+        "fleetctl port-forward db 15432:5432",
+        "fleetctl image list",
+        "fleetctl image load app.tar",
+        "fleetctl image remove app:1.0",
         "fleetctl scale shop-web=3",
         "fleetctl rollback shop-web",
         "fleetctl history shop-web",
@@ -265,7 +277,7 @@ fn main(args: Vec<String>) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return proa_base::cli::fail("fleetctl", &error),
     };
-    match runtime.block_on(run(&remote, &parsed, command)) {
+    match runtime.block_on(Box::pin(run(&remote, &parsed, command))) {
         Ok(code) => ExitCode::from(code),
         Err(errors) => {
             for error in errors {
@@ -281,7 +293,27 @@ async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Re
     let done = |()| 0;
     let alone = |error| vec![error];
     let waiting = |no_block: bool, attempts| Waiting { blocks: !no_block, attempts };
+    let selection = &compose::Selection::default().with(
+        globals.file.clone(),
+        &globals.project_name,
+        &globals.profile,
+        &globals.env_file,
+    );
+    if let Some(status) = services::intercept(remote, selection, command).await.map_err(alone)? {
+        return Ok(status);
+    }
     match command {
+        Command::Build(args) => services::build::run(remote, selection, args).await,
+        Command::Run(args) => services::run::run(remote, selection, args).await,
+        Command::Cp(args) => services::copy::run(remote, selection, args).await.map_err(alone),
+        Command::Events(args) => services::logs::events(remote, selection, args).await.map_err(alone),
+        Command::Image(args) => services::image::run(remote, args).await.map_err(alone),
+        Command::Logs(args) => services::logs::logs(remote, selection, args).await.map_err(alone),
+        Command::PortForward(args) => {
+            services::port_forward::run(remote, selection, args).await.map_err(alone)
+        }
+        Command::Ps(args) => services::ps::run(remote, selection, args).await.map_err(alone),
+        Command::Stats(args) => services::stats::run(remote, selection, args).await.map_err(alone),
         Command::Version(_) => Ok(0),
         Command::ListMachines(args) => show::machines(remote, args).await.map(done).map_err(alone),
         Command::ListUnits(args) => show::units(remote, args).await.map(done).map_err(alone),
@@ -295,34 +327,29 @@ async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Re
         }
         Command::Move(args) => moves::move_units(remote, args).await.map(done).map_err(alone),
         Command::Rebalance(args) => moves::rebalance(remote, args).await.map(done).map_err(alone),
-        Command::Up(args) => services::up(remote, args).await,
-        Command::Down(args) => services::down(remote, args).await.map_err(alone),
-        Command::Scale(args) => services::scale(remote, args).await.map_err(alone),
-        Command::Rollback(args) => services::rollback(remote, args).await.map_err(alone),
+        Command::Up(args) => services::up(remote, selection, args).await,
+        Command::Down(args) => services::down(remote, selection, args).await.map_err(alone),
+        Command::Scale(args) => services::scale(remote, selection, args).await.map_err(alone),
+        Command::Rollback(args) => services::rollback(remote, selection, args).await.map_err(alone),
         Command::RetryCertificate(args) => services::retry_certificate(remote, args).await.map_err(alone),
-        Command::Replace(args) => services::replace(remote, args).await.map_err(alone),
+        Command::Replace(args) => services::replace(remote, selection, args).await.map_err(alone),
         Command::Unpin(args) => services::unpin(remote, args).await,
-        Command::History(args) => services::lists::history(remote, args).await.map_err(alone),
+        Command::History(args) => services::lists::history(remote, selection, args).await.map_err(alone),
         Command::ListServices(args) => services::lists::services(remote, args).await.map_err(alone),
         Command::ListRoutes(args) => services::lists::routes(remote, args).await.map_err(alone),
         Command::ListVolumes(args) => services::lists::volumes(remote, args).await.map_err(alone),
         Command::Secret(args) => services::secrets::run(remote, args).await.map_err(alone),
         Command::Login(args) => services::secrets::login(remote, args).await.map_err(alone),
         Command::Logout(args) => services::secrets::logout(remote, args).await.map_err(alone),
-        Command::Journal(args) if services::journal::is_service(remote, &args.unit).await => {
-            services::journal::run(remote, args).await.map(done).map_err(alone)
-        }
         Command::Journal(args) => {
-            let unit = services::replica_unit(remote, &args.unit).await.unwrap_or_else(|| args.unit.clone());
-            let args = args::Journal { unit, output: args.output.clone(), ..*args };
-            show::journal(remote, &args).await.map(done).map_err(alone)
+            services::journal::dispatch(remote, selection, args).await.map(done).map_err(alone)
         }
         Command::Status(args) => show::status(remote, args).await.map_err(alone),
-        Command::Exec(args) => exec::run(remote, args).await.map_err(alone),
+        Command::Exec(args) => exec::run(remote, selection, args).await.map_err(alone),
         Command::Ssh(args) => ssh::run(remote, globals, args).await.map_err(alone),
         Command::FdForward(args) => forward::forward(&args.socket).map(done).map_err(alone),
-        Command::Verify(args) => compose::verify(args).map(done),
-        Command::Config(args) => compose::config(args).map(done).map_err(alone),
+        Command::Verify(args) => compose::verify(selection, args).map(done),
+        Command::Config(args) => compose::config(selection, args).map(done).map_err(alone),
         Command::Restart(args) => {
             let waiting = waiting(args.no_block, args.block_attempts);
             change::restart(remote, &args.units, waiting).await.map(done)

@@ -7,7 +7,7 @@ use std::{cell::Cell, path::Path, time::Duration};
 use http::{Method, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::body::{Bytes, Incoming};
 use proa_base::percent::component as encode;
-use proa_fleet_daemon::{
+use proa_fleet_client::{
     OPEN, OWN_CLIENT,
     client::{self, Endpoint},
 };
@@ -156,7 +156,12 @@ impl Remote {
 
     /// The journal or the status of a unit: an answer whose body is text.
     pub async fn text(&self, name: &str, rest: &str) -> Result<Response<Incoming>, Error> {
-        let answer = self.send(Method::GET, &format!("{}/{rest}", unit_path(name)), None).await?;
+        self.download(&format!("{}/{rest}", unit_path(name))).await
+    }
+
+    /// A successful response whose body has not been read.
+    pub async fn download(&self, path: &str) -> Result<Response<Incoming>, Error> {
+        let answer = self.send(Method::GET, path, None).await?;
         if answer.status().is_success() {
             return Ok(answer);
         }
@@ -174,10 +179,19 @@ impl Remote {
         content_type: &str,
         body: impl client::Upload,
     ) -> Result<Incoming, Error> {
-        let (path, headers) =
-            (format!("{}/{resource}", unit_path(name)), [OWN_CLIENT, ("content-type", content_type)]);
+        self.upload(&format!("{}/{resource}", unit_path(name)), content_type, body).await
+    }
+
+    /// Posts a stream, and returns the response's stream.
+    pub async fn upload(
+        &self,
+        path: &str,
+        content_type: &str,
+        body: impl client::Upload,
+    ) -> Result<Incoming, Error> {
+        let headers = [OWN_CLIENT, ("content-type", content_type)];
         let response =
-            client::stream(self.endpoint(), Method::POST, &path, body, &headers, self.timeout).await?;
+            client::stream(self.endpoint(), Method::POST, path, body, &headers, self.timeout).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }

@@ -7,8 +7,9 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::percent::component as encode;
 use proa_base::text::{PrintableStream, printable, printable_lines};
-use proa_fleet_daemon::{EXIT_STATUS, journal::Output};
+use proa_fleet_client::EXIT_STATUS;
 use proa_fleet_model::{
+    journal::{BadOutput, Output},
     unit_file::UnitFile,
     view::{self, Column, FileColumn, MachineColumn, StateColumn, Style, json},
 };
@@ -72,19 +73,17 @@ pub async fn cat(remote: &Remote, args: &Cat) -> Result<(), Error> {
 
 pub async fn journal(remote: &Remote, args: &Journal) -> Result<(), Error> {
     let name = units::name(&args.unit)?;
-    let query = journal_query(args, args.lines)?;
+    let query = journal_query(args, args.lines())?;
     let answer = of_unit(name.as_str(), remote.text(name.as_str(), &query).await)?;
     pour(answer).await
 }
 
 /// The resource of a unit that has this many recent lines.
 pub fn journal_query(args: &Journal, lines: u32) -> Result<String, Error> {
-    let output: Output = args
-        .output
-        .parse()
-        .map_err(|error: proa_fleet_daemon::journal::BadOutput| Error::Output(error.to_string()))?;
+    let output: Output = args.output.parse().map_err(|error: BadOutput| Error::Output(error.to_string()))?;
     let follow = u8::from(args.follow);
-    Ok(format!("journal?lines={lines}&follow={follow}&output={}", encode(&output.to_string())))
+    let since = args.since.map(|it| format!("&since-us={it}")).unwrap_or_default();
+    Ok(format!("journal?lines={lines}&follow={follow}&output={}{since}", encode(&output.to_string())))
 }
 
 /// The exit status is systemctl's: that of the first unit that is not active.

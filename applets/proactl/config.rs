@@ -11,8 +11,7 @@ use proa_admin_model::config::{
 };
 use proa_admin_model::route::Route;
 use proa_fleet_model::service::container::SecretBytes;
-use proa_provision_agent::{live, source::Includes};
-use proa_provision_model::MAX_INPUT_BYTES;
+use proa_provision_model::{Content, MAX_INPUT_BYTES};
 
 use super::output::{self, all_succeeded, table};
 use super::target::{Scope, Target};
@@ -190,10 +189,10 @@ async fn roll_out(target: &Target, rollout: Rollout, consent: Consent) -> Result
         return Err("specify at least one parameter or file".into());
     }
     let words = change.words();
-    if words.iter().any(proa_boot::holds_key) {
+    if words.iter().any(proa_admin_model::holds_key) {
         return Err("a parameter cannot contain a cluster key; use proactl key rotate".into());
     }
-    change.validate(&crate::init::KNOWN)?;
+    change.validate(&crate::KNOWN[..])?;
     let (cluster, machines) = target.machines(Scope::Explicit).await?;
     check_unique(static_address(change), machines.len())?;
     rollout.run(&cluster, &machines, consent).await
@@ -208,6 +207,16 @@ fn static_address(change: &Change) -> Option<String> {
     word.as_ref().map(render)
 }
 
+/// The path of a file that contains the name or a static address of one machine.
+fn machine_specific_file(config: &proa_provision_model::Config) -> Option<&String> {
+    let is_specific = |path: &str, part: &Content| {
+        let Content::Inline(bytes) = part else { return false };
+        path == "/etc/hostname"
+            || (path.ends_with(".network") && String::from_utf8_lossy(&bytes.0).contains("\nAddress="))
+    };
+    Some(config.files.iter().find(|(path, entry)| entry.parts().iter().any(|it| is_specific(path, it)))?.0)
+}
+
 fn check_unique(setting: Option<String>, machines: usize) -> Result {
     let Some(setting) = setting.filter(|_| machines > 1) else { return Ok(()) };
     let value = if setting == "/etc/hostname" { "name" } else { "address" };
@@ -219,9 +228,9 @@ impl Apply {
         let (file, mut content) = (std::fs::File::open(&self.file).about(&self.file)?, Vec::new());
         file.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut content).about(&self.file)?;
         let file = UserData { name: self.file, content: SecretBytes(content) };
-        let config = live::load(&file, &crate::init::KNOWN, Includes::Skip)?.config;
+        let config = super::validate::translate(&file.name, &file.content.0)?;
         let (cluster, machines) = target.machines(Scope::Explicit).await?;
-        let path = live::machine_specific_file(&config).cloned();
+        let path = machine_specific_file(&config).cloned();
         check_unique(
             path.or(static_address(&Change { set: config.parameters, ..Change::default() })),
             machines.len(),

@@ -147,7 +147,12 @@ impl Add {
 impl Discover {
     pub fn run(self, target: &Target) -> Result {
         target.reject_selection()?;
+        #[cfg(feature = "machine")]
         let heard = proa_etcd_server::overhear::survey()?;
+        #[cfg(not(feature = "machine"))]
+        let heard: Vec<(std::net::IpAddr, (String, proa_base::ids::MachineId))> = Err(
+            "the client-only build cannot discover machines; read an address from a console or the DHCP server",
+        )?;
         if heard.is_empty() {
             return Err(
                 "no machine was found; this computer must be on their network and accept UDP port 2382"

@@ -5,6 +5,11 @@ use std::path::{Path, PathBuf};
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::{About, Result, init};
 
+use proa_admin_model::{
+    config::Change,
+    encryption::{Policy, refuse_credentials},
+};
+
 use super::target::Target;
 
 /// Create a new cluster's key, an operator's identity, user data for its machines, and preconfigured images.
@@ -14,6 +19,12 @@ pub struct Init {
     /// number of store members; the cluster forms when this many machines run (default: 3)
     #[argh(option)]
     size: Option<u8>,
+    /// encrypt the machines' disks, and unlock them with the TPM
+    #[argh(switch)]
+    encrypt: bool,
+    /// a Tang server that unlocks the disks too, as URL or URL#THUMBPRINT; implies --encrypt
+    #[argh(option, arg_name = "url")]
+    tang: Vec<String>,
     /// a kernel parameter for all machines
     #[argh(option, arg_name = "key=value")]
     set: Vec<String>,
@@ -34,13 +45,29 @@ pub struct Init {
 impl Init {
     pub fn run(self, target: &Target) -> Result {
         target.reject_selection()?;
-        let Self { size, set: mut parameters, ssh_key, image: images, directory, name } = self;
+        let Self { size, encrypt, tang, set: mut parameters, ssh_key, image: images, directory, name } = self;
         if !(1..=32).contains(&name.len()) || !name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
         {
             return Err(format!(
                 "invalid cluster name {name:?}: expected up to 32 letters, digits and dashes"
             )
             .into());
+        }
+        if tang.iter().any(String::is_empty) {
+            return Err("--tang is empty: expected the URL of a Tang server".into());
+        }
+        proa_base::settings::checks::tang_servers(&tang.join(",")).about("invalid --tang")?;
+        if (encrypt || !tang.is_empty()) && !parameters.iter().any(|it| it.starts_with("proa.encrypt")) {
+            parameters.push("proa.encrypt=true".into());
+        }
+        parameters.extend((!tang.is_empty()).then(|| format!("proa.tang={}", tang.join(","))));
+        let words = Change { set: parameters.clone(), ..Change::default() }.words();
+        match Policy::of(&words)? {
+            Some(_) => refuse_credentials(&words)?,
+            None if encrypt || !tang.is_empty() => {
+                return Err("--set proa.encrypt conflicts with --encrypt and --tang".into());
+            }
+            None => {}
         }
         let is_default = size.is_none() && parameters.is_empty() && ssh_key.is_empty();
         let is_bootstrap =

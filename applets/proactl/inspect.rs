@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::{Result, dashboard, now_unix_ms, observe, say, support};
-use proa_admin_model::doctor::{Severity, diagnose, unauthenticated};
+use proa_admin_model::doctor::{diagnose, unauthenticated};
 use proa_admin_model::{age, config::TrialState, status::Report};
 use proa_base::utc::utc;
 
@@ -78,7 +78,7 @@ impl Status {
     }
 }
 
-fn row(Report { machine, status, .. }: &Report) -> [String; 10] {
+fn row(Report { machine, status, locked, .. }: &Report) -> [String; 10] {
     let metadata =
         machine.metadata.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
     let [version, store, cpu, memory, disk, uptime] = status.as_ref().map_or_else(Default::default, |it| {
@@ -88,16 +88,17 @@ fn row(Report { machine, status, .. }: &Report) -> [String; 10] {
             [it.usage.cpu_percent, it.usage.memory_percent, it.usage.disk_percent].map(|it| format!("{it}%"));
         [it.version.clone(), store.into(), cpu, memory, disk, age(it.uptime_s)]
     });
-    let state = status.as_ref().map_or("unreachable".into(), |it| {
-        let trial = it
-            .trial
-            .iter()
-            .filter(|it| it.state != TrialState::Reverted)
-            .map(|_| "unconfirmed settings".into());
-        Some(it.problems.iter().cloned().chain(trial).collect::<Vec<_>>().join(", "))
-            .filter(|it| !it.is_empty())
-            .unwrap_or("healthy".into())
-    });
+    let state =
+        status.as_ref().map_or(if locked.is_some() { "locked" } else { "unreachable" }.into(), |it| {
+            let trial = it
+                .trial
+                .iter()
+                .filter(|it| it.state != TrialState::Reverted)
+                .map(|_| "unconfirmed settings".into());
+            Some(it.problems.iter().cloned().chain(trial).collect::<Vec<_>>().join(", "))
+                .filter(|it| !it.is_empty())
+                .unwrap_or("healthy".into())
+        });
     [
         machine.name.clone(),
         machine.address.clone(),
@@ -127,7 +128,7 @@ impl Doctor {
             say("No problems found.");
         } else {
             for it in &findings {
-                let severity = if it.severity == Severity::Error { "error" } else { "warning" };
+                let severity = it.severity.as_str();
                 let [cause, remedy] = [&it.cause, &it.remedy].map(|text| proa_base::text::printable(text));
                 say(format!("{severity} [{}]: {cause}\n  remedy: {remedy}", it.kind));
             }

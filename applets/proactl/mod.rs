@@ -1,10 +1,12 @@
 //! `proactl`: operate machines and the cluster through the machine API.
 
+mod alert;
 mod backup;
 mod backup_restore;
 mod backup_target;
 mod config;
 mod context;
+mod disk;
 mod init;
 mod inspect;
 mod output;
@@ -75,6 +77,7 @@ enum Command {
     Discover(context::Discover),
     Status(inspect::Status),
     Doctor(inspect::Doctor),
+    Alert(alert::Alert),
     Dashboard(inspect::Dashboard),
     Audit(inspect::Audit),
     Support(inspect::Support),
@@ -82,7 +85,7 @@ enum Command {
     Shell(shell::Shell),
     Exec(shell::Exec),
     Cp(shell::Cp),
-    Disk(shell::Disk),
+    Disk(disk::Disk),
     Config(config::Config),
     Update(update::Update),
     Reboot(power::Reboot),
@@ -109,6 +112,10 @@ fn usage() -> Usage {
             "proactl discover",
             "proactl status --metadata region=eu",
             "proactl doctor",
+            "proactl alert set https://ntfy.example.com/proa --heartbeat https://ping.example.com/4f1d",
+            "proactl alert test",
+            "proactl alert status",
+            "proactl alert remove",
             "proactl dashboard",
             "proactl audit",
             "proactl support",
@@ -118,6 +125,9 @@ fn usage() -> Usage {
             "proactl cp 4f1d7c02:/etc/hosts .",
             "proactl disk usage -m 4f1d7c02",
             "proactl disk prune -m 4f1d7c02",
+            "proactl disk encryption",
+            "proactl disk unlock 10.0.0.13 --key-file key.txt",
+            "proactl disk recovery-key --key-file key.txt 0b6ee4f1-51a3-4c2d-9d60-7f1c2f6f2a11",
             "proactl config validate user-data",
             "proactl config show -m 4f1d7c02",
             "proactl config set --all update.group=beta --file /etc/hosts=hosts",
@@ -216,6 +226,7 @@ fn main(args: Vec<String>) -> ExitCode {
         "cluster",
         "defaults",
         "dry-run",
+        "encrypt",
         "existing",
         "follow",
         "force",
@@ -258,6 +269,7 @@ async fn run(
         Command::Discover(it) => it.run(target),
         Command::Context(it) => it.run(target).await,
         Command::Status(it) => it.run(target).await,
+        Command::Alert(it) => it.run(target).await,
         Command::Dashboard(it) => it.run(target).await,
         Command::Audit(it) => it.run(target).await,
         Command::Support(it) => it.run(target).await,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::wire::{self, MODE_HEADER};
 use proa_admin_client::{About, Peer, Result, observe};
-use proa_admin_model::{inventory, logs::Query, route::Route, task::Task};
+use proa_admin_model::{inventory, logs::Query, route::Route};
 use proa_base::percent::component;
 use proa_fleet_model::exec::{CONTENT_TYPE, Frame, Start};
 
@@ -70,31 +70,6 @@ pub struct Cp {
     destination: String,
 }
 
-/// Inspect and free disk space.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "disk")]
-pub struct Disk {
-    #[argh(subcommand)]
-    command: DiskCommand,
-}
-
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand)]
-enum DiskCommand {
-    Usage(Usage),
-    Prune(Prune),
-}
-
-/// Show the largest directories and files in /var.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "usage")]
-struct Usage {}
-
-/// Remove untagged images and all but 32 MiB of logs. Volumes and containers are kept.
-#[derive(FromArgs, ArgsInfo)]
-#[argh(subcommand, name = "prune")]
-struct Prune {}
-
 const DEFAULT_LINES: u32 = 100;
 
 impl Logs {
@@ -116,17 +91,6 @@ impl Logs {
             &Query { units, kernel, previous_boot, since, lines, follow },
         )
         .await
-    }
-}
-
-impl Disk {
-    pub async fn run(self, target: &Target) -> Result {
-        let (scope, task) = match self.command {
-            DiskCommand::Usage(Usage {}) => (Scope::AllByDefault, Task::DiskUsage),
-            DiskCommand::Prune(Prune {}) => (Scope::Explicit, Task::Prune),
-        };
-        let (cluster, machines) = target.machines(scope).await?;
-        run_on_all(&cluster, &machines, Route::Task, &task).await
     }
 }
 

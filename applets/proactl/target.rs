@@ -63,7 +63,7 @@ impl Target {
         }
     }
 
-    async fn connect(&self) -> Result<Cluster> {
+    pub async fn connect(&self) -> Result<Cluster> {
         let (_, context) = self.context()?;
         context.identity.iter().for_each(|path| identity::warn_of_expiry("proactl", path.as_ref()));
         Cluster::connect(context).await

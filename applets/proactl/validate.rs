@@ -4,6 +4,7 @@ use std::io::Read;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::{About, Result, say};
+#[cfg(feature = "machine")]
 use proa_admin_model::config::{Change, render};
 use proa_base::text::printable;
 use proa_provision_model::{Config, Loaded, Loader, MAX_INPUT_BYTES, Remote};
@@ -77,25 +78,45 @@ pub fn check_user_data(path: &std::path::Path, bytes: &[u8]) -> Result {
     load(&path.to_string_lossy(), bytes, Input::User).map(drop)
 }
 
-fn load(name: &str, bytes: &[u8], input: Input) -> Result<Loaded> {
+/// Translates user data, without its remote parts.
+pub fn translate(name: &str, bytes: &[u8]) -> Result<Config> {
+    parse(name, bytes, Input::User).map(|it| it.config)
+}
+
+fn parse(name: &str, bytes: &[u8], input: Input) -> Result<Loaded> {
     let mut offline = |_: &Remote| Ok(None);
-    let mut loader = Loader::new(&crate::init::KNOWN, &mut offline);
+    let mut loader = Loader::new(&crate::KNOWN[..], &mut offline);
     let result = match input {
         Input::User => loader.user_data(name, bytes),
         Input::Meta => loader.meta_data(name, bytes),
         Input::Network => loader.network_config(name, bytes),
     };
     result.map_err(|error| error.to_string())?;
-    let loaded = loader.finish();
+    Ok(loader.finish())
+}
+
+fn load(name: &str, bytes: &[u8], input: Input) -> Result<Loaded> {
+    let loaded = parse(name, bytes, input)?;
     check_network_parameters(&loaded.config).map_err(|error| format!("{name}: {error}"))?;
     loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     Ok(loaded)
 }
 
 /// The syntax of `ip=` and related parameters is known only to `/init`.
+#[cfg(feature = "machine")]
 fn check_network_parameters(config: &Config) -> std::result::Result<(), String> {
     let words = Change { set: config.parameters.clone(), ..Change::default() }.words();
     proa_boot::check_words(&words.iter().map(render).collect::<Vec<_>>().join("\n"))
+}
+
+#[cfg(not(feature = "machine"))]
+fn check_network_parameters(config: &Config) -> std::result::Result<(), String> {
+    if !config.parameters.is_empty() {
+        eprintln!(
+            "note: the client-only build checks the names of settings, but not their values; proactl config apply --dry-run does"
+        );
+    }
+    Ok(())
 }
 
 fn summary(config: &Config) -> String {

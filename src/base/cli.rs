@@ -3,6 +3,10 @@
 use std::{error::Error, process::ExitCode};
 
 use argh::{EarlyExit, FromArgs};
+#[cfg(target_os = "linux")]
+use libc::__errno_location as errno_location;
+#[cfg(target_os = "macos")]
+use libc::__error as errno_location;
 
 use crate::usage::{Request, Usage};
 
@@ -75,14 +79,14 @@ extern "C" fn on_sigpipe(_: libc::c_int) {
     // SAFETY: one pollfd, as the count says; the thread's errno is put back for the
     // write that was interrupted.
     unsafe {
-        let errno = *libc::__errno_location();
+        let errno = *errno_location();
         let told = libc::poll(&raw mut output, 1, 0);
         // poll(2): of a pipe's writing end, POLLERR says that nobody has the other one.
         if told == 1 && output.revents & (libc::POLLERR | libc::POLLHUP) != 0 {
             libc::signal(libc::SIGPIPE, libc::SIG_DFL);
             libc::raise(libc::SIGPIPE);
         }
-        *libc::__errno_location() = errno;
+        *errno_location() = errno;
     }
 }
 

@@ -29,6 +29,7 @@ pub struct Usage {
 ///
 /// # Errors
 /// Those of statvfs(3).
+#[allow(clippy::useless_conversion, reason = "the counts have 32 bits on macOS")]
 pub fn usage(path: &Path) -> io::Result<Usage> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: all zeros is a valid statvfs.
@@ -38,12 +39,12 @@ pub fn usage(path: &Path) -> io::Result<Usage> {
         return Err(io::Error::last_os_error());
     }
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    let with_reserve = stat.f_bfree.saturating_sub(MAX_METADATA_BLOCKS).max(stat.f_bavail);
+    let with_reserve = u64::from(stat.f_bfree).saturating_sub(MAX_METADATA_BLOCKS).max(stat.f_bavail.into());
     Ok(Usage {
-        size_bytes: bytes(stat.f_blocks),
-        available_bytes: bytes(stat.f_bavail),
+        size_bytes: bytes(stat.f_blocks.into()),
+        available_bytes: bytes(stat.f_bavail.into()),
         with_reserve_bytes: bytes(with_reserve),
-        free_inodes: (stat.f_files > 0).then_some(stat.f_favail),
+        free_inodes: (stat.f_files > 0).then_some(stat.f_favail.into()),
     })
 }
 

@@ -77,6 +77,18 @@ pub const MACHINE: Program = Program {
             "let an unattended installation erase the data on proa.install-disk",
             checks::boolean,
         ),
+        switch(
+            "encrypt",
+            "",
+            "encrypt the disks at the first boot, and unlock them with: tpm, tang, or true for both as available",
+            checks::encryption,
+        ),
+        setting(
+            "tang",
+            "",
+            "comma-separated Tang servers that unlock the disks, each URL or URL#THUMBPRINT; implies proa.encrypt",
+            checks::tang_servers,
+        ),
         setting(
             "slot",
             "",

@@ -3,10 +3,7 @@
 use std::{
     env,
     io::Result,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::net::{SocketAddr, UnixDatagram},
-    },
+    os::unix::net::{SocketAddr, UnixDatagram},
     process,
     time::Duration,
 };
@@ -51,7 +48,10 @@ fn send(state: &str, nonblocking: bool) -> Result<()> {
     let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let path = path.to_string_lossy();
     let address = match path.strip_prefix('@') {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        #[cfg(target_os = "linux")]
+        Some(name) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
+        #[cfg(not(target_os = "linux"))]
+        Some(_) => return Err(std::io::ErrorKind::Unsupported.into()),
         None => SocketAddr::from_pathname(&*path)?,
     };
     let socket = UnixDatagram::unbound()?;

@@ -19,6 +19,8 @@ use proa_base::{
     file,
     text::decode_any,
 };
+pub use proa_config::key_parameter::holds_key;
+use proa_config::key_parameter::valid_key_in;
 use proa_key::{BadFile, Keys};
 use std::{
     fs,
@@ -72,19 +74,6 @@ pub fn split(line: &str) -> Split {
     Split { rest, key: exact.pop().and_then(|word| word.value), misspelt }
 }
 
-/// Whether a parameter is named like `proa.key` or contains a valid key.
-pub fn holds_key(word: &Word) -> bool {
-    let letters: String = word.key.chars().filter(char::is_ascii_alphanumeric).collect();
-    letters.eq_ignore_ascii_case("proakey") || valid_key_in(word).is_some()
-}
-
-/// Keys have a 32-bit checksum, so no other value is mistaken for one.
-fn valid_key_in(word: &Word) -> Option<String> {
-    let last = word.value.as_ref().unwrap_or(&word.key).rsplit(['=', ':']).next()?;
-    let bare = last.trim_matches(|c: char| !c.is_ascii_alphanumeric());
-    bare.parse::<Keys>().is_ok().then(|| bare.to_owned())
-}
-
 /// A command line without the key, which is laid aside for root alone.
 ///
 /// # Errors
@@ -98,7 +87,7 @@ pub fn take_out(line: &str) -> std::io::Result<String> {
 }
 
 /// What the machine was given, wherever. `boot` is the boot partition.
-fn given(boot: &Path) -> Option<String> {
+pub fn given(boot: &Path) -> Option<String> {
     let given = [fs::read(QEMU).ok(), of_smbios(), fs::read(taken()).ok(), fs::read(boot.join(FILE)).ok()];
     given.into_iter().flatten().map(|bytes| decode_any(&bytes)).find(|text| !text.trim().is_empty())
 }
@@ -122,6 +111,24 @@ pub fn of_next_start(kept: &Path, boot: &Path) -> Result<Option<Keys>, BadFile> 
 /// # Errors
 /// It cannot be written down.
 pub fn keep(kept: &Path, boot: &Path) -> Result<(), StartError> {
+    // A file that is put there to unlock the disks may have an old or a foreign key. Adopting that would also
+    // replace their recovery keys.
+    if let Some(own) = fs::read_to_string(kept)
+        .ok()
+        .and_then(|it| it.parse::<Keys>().ok())
+        .filter(|_| crate::encryption::is_encrypted())
+    {
+        let other = given(boot)
+            .and_then(|it| it.parse::<Keys>().ok())
+            .filter(|it| own.all().all(|key| *key != it.own));
+        if let Some(other) = other {
+            console::say(format_args!(
+                "ignoring the cluster key {}: an encrypted machine changes its key only with proactl key or proa-key set",
+                other.names()
+            ));
+        }
+        return Ok(());
+    }
     let is_first_boot = !identity::path(&in_new_root("var/lib/proa")).exists();
     keep_one_of(kept, given(boot), misspelt(), is_first_boot)
 }

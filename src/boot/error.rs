@@ -26,6 +26,8 @@ pub enum StartError {
     State(#[source] MountError),
     #[error("partition {number} of {} is in the partition table, but the kernel has no device for it", disk.display())]
     NoDevice { number: u32, disk: PathBuf },
+    #[error("{0}")]
+    Encryption(String),
     #[error("cannot install Proa: {0}")]
     Unattended(String),
     #[error("the boot record from the first stage is missing")]

@@ -4,7 +4,7 @@ use crate::{
     console,
     error::{StartError, cannot},
     mounts::{self, MountError, SYSROOT},
-    sys, watchdog,
+    provisioning, sys, watchdog,
 };
 use proa_base::cmdline::Word;
 use proa_update_disk::Slots;
@@ -67,13 +67,37 @@ pub fn file_system(device: &Path, words: &[Word]) -> Result<(), MountError> {
         }
     };
     mounts::state(device, layout::STATE_FILE_SYSTEM)?;
+    if provisioning::is_pending() && provisioning::is_disposable(Path::new(SYSROOT)) {
+        return mounts::write(Path::new(DEFERRED_FILE), &device.to_string_lossy());
+    }
     console::say(format_args!("growing /var by {} MiB", free >> 20));
-    let fill = || -> io::Result<()> {
-        let bytes = File::open(device)?.seek(SeekFrom::End(0))?;
-        sys::resize_ext4(&File::open(&var)?, bytes / sys::block_bytes(&var)?)
-    };
-    watchdog::fed(words, GROWTH_LIMIT, fill).unwrap_or_else(tell);
+    watchdog::fed(words, GROWTH_LIMIT, || fill(device, &var)).unwrap_or_else(tell);
     Ok(())
+}
+
+/// The device of `/var`, if its growth waits for the user data.
+const DEFERRED_FILE: &str = "/run/proa/deferred-growth";
+
+/// Grows `/var` under systemd, if `/init` has deferred that.
+pub fn resume() {
+    let Ok(device) = std::fs::read_to_string(DEFERRED_FILE) else { return };
+    if let Err(error) =
+        fill(device.as_ref(), "/var".as_ref()).and_then(|()| std::fs::remove_file(DEFERRED_FILE))
+    {
+        console::say(format_args!("cannot resize /var to fill its partition: {error}"));
+    }
+}
+
+fn fill(device: &Path, var: &Path) -> io::Result<()> {
+    let bytes = File::open(device)?.seek(SeekFrom::End(0))?;
+    sys::resize_ext4(&File::open(var)?, bytes / sys::block_bytes(var)?)
+}
+
+/// The size of the ext4 file system on a device, if there is one.
+pub fn size_bytes(device: &Path) -> Option<u64> {
+    let mut superblock = [0; SUPERBLOCK_BYTES];
+    File::open(device).ok()?.read_exact_at(&mut superblock, SUPERBLOCK_AT).ok()?;
+    (superblock[0x38..0x3a] == [0x53, 0xef]).then(|| file_system_bytes(&superblock))
 }
 
 /// How much longer the device is than the file system on it.

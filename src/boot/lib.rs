@@ -15,6 +15,7 @@ mod cpio;
 mod directories;
 mod disk_list;
 mod disks;
+pub mod encryption;
 mod error;
 mod growth;
 mod identity;
@@ -47,7 +48,7 @@ mod watchdog;
 pub mod wipe;
 
 pub use boot_partition::{LOADER_FILE, check_words, reload_words};
-pub use cluster_key::holds_key;
+
 pub use error::InstallError;
 pub use install::{Installation, list_disks};
 pub use new_key::{known_key, make_key, take_key_out};

@@ -136,6 +136,21 @@ impl Network {
         }
     }
 
+    /// The names and texts of files with which systemd-networkd alone sets up this network.
+    pub fn networkd_files(&self, has_own_files: bool) -> Vec<(String, String)> {
+        let files = match self.way(nic::list().len(), has_own_files) {
+            Way::Done => Vec::new(),
+            Way::Client(name) => by_dhcp(&name, false),
+            Way::Networkd(files) => files,
+        };
+        files.into_iter().map(|File { name, text }| (name, text)).collect()
+    }
+
+    /// The name servers in the parameters.
+    pub fn name_servers(&self) -> &[std::net::IpAddr] {
+        &self.wanted.name_servers
+    }
+
     /// An existing bond would keep its mode.
     fn remove_bonds(&self) -> Result<(), MountError> {
         let path = Path::new(BONDS);

@@ -52,7 +52,11 @@ pub fn make(device: &Path, sector_bytes: u32) -> Result<(), InstallError> {
 /// # Errors
 /// [`InstallError`].
 pub fn write_own(device: &Path, words: Option<&str>, keys: Option<&Keys>) -> Result<(), InstallError> {
-    with_mounted(device, |folder| put(folder, words, keys))
+    with_mounted(device, |folder| {
+        // An encrypted machine's record of its own name and network.
+        let _ = fs::remove_file(folder.join("unlock.json"));
+        put(folder, words, keys)
+    })
 }
 
 pub fn put(folder: &Path, words: Option<&str>, keys: Option<&Keys>) -> Result<(), InstallError> {

@@ -11,10 +11,18 @@ use std::path::{Path, PathBuf};
 use proa_base::cmdline::{Word, last};
 use proa_base::settings::checks::FALSE;
 
-use crate::{console, disks::SYS_BLOCK, identity, mounts::in_new_root};
+use crate::{
+    console,
+    disks::SYS_BLOCK,
+    identity,
+    mounts::{SYSROOT, in_new_root},
+};
 
 /// Exists from the first boot until all user data has been applied.
 pub const PENDING: &str = "/var/lib/proa/provision/pending";
+/// Exists from the first boot until user data is written. Meanwhile `/var` keeps its small size, because the user
+/// data may request encryption, which has to erase it.
+const DISPOSABLE: &str = "/var/lib/proa/provision/disposable";
 /// The record of the applied user data.
 pub const APPLIED: &str = "/var/lib/proa/provision/applied.json";
 /// The values of `provision.platform`.
@@ -23,7 +31,7 @@ pub const PLATFORMS: [&str; 8] =
 
 /// The provisioning files on the boot partition or an installation medium.
 pub(crate) const BOOT_FILES: [&str; 4] = ["user-data", "config.ign", "meta-data", "network-config"];
-const URL_PARAMETERS: [&str; 4] =
+pub(crate) const URL_PARAMETERS: [&str; 4] =
     ["ignition.config.url", "coreos.config.url", "flatcar.config.url", "cloud-config-url"];
 const PLATFORM_PARAMETERS: [&str; 4] = ["ignition.platform.id", "coreos.oem.id", "flatcar.oem.id", "ds"];
 const FW_CFG: [&str; 2] = ["opt/com.coreos/config", "opt/org.flatcar-linux/config"];
@@ -156,9 +164,37 @@ pub(crate) fn schedule(words: &[Word]) -> io::Result<()> {
             console::say("ignoring user data after the first boot; apply it with `proactl config apply`");
         }
     } else if !detect(words, &boot).is_empty() {
+        // A marker that a power cut has left must not apply to the data of later boots.
+        let marker = is_disposable(Path::new(SYSROOT)).then(|| proa_config::change::File::new("", 0o644));
+        crate::config_trial::write_file(Path::new(SYSROOT), DISPOSABLE, marker.as_ref())?;
         proa_base::file::replace(&in_new_root(PENDING), b"")?;
     }
     Ok(())
+}
+
+/// Whether `/var` below `root` has no data: it has never been booted, or only to read the user data.
+pub fn is_disposable(root: &Path) -> bool {
+    let exists = |path: &str| root.join(&path[1..]).exists();
+    exists(DISPOSABLE) && exists(PENDING)
+        || !exists("/var/lib/proa/machine-id") && !exists("/var/lib/proa/top")
+}
+
+/// Ends the time in which `/var` may be replaced, and lets it fill its partition.
+///
+/// # Errors
+/// That cannot be recorded.
+pub fn keep_state() -> io::Result<()> {
+    crate::config_trial::write_file("/".as_ref(), DISPOSABLE, None).inspect(|()| crate::growth::resume())
+}
+
+/// Starts the units that only a new installation has, and that a reboot would forget.
+pub fn finish_installation() {
+    for unit in crate::reconfigure::wanted(&["boot-entry@*"]) {
+        // The unit reports its own failure.
+        let _ = std::process::Command::new("systemctl")
+            .args(["start", "--job-mode=ignore-dependencies", &unit])
+            .status();
+    }
 }
 
 /// The argument that makes systemd start only the agent.

@@ -49,7 +49,7 @@ pub fn hostname() -> io::Result<()> {
     name.map_or(Ok(()), sys::set_hostname)
 }
 
-fn wanted(patterns: &[&str]) -> Vec<String> {
+pub(crate) fn wanted(patterns: &[&str]) -> Vec<String> {
     let entries = fs::read_dir(units::WANTS).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| patterns.iter().any(|it| name.starts_with(it.trim_end_matches('*')))).collect()

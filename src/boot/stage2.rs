@@ -4,7 +4,8 @@ use crate::{
     boot_partition, cluster_key,
     command_line::{command_line, hide_key},
     config_trial, console, directories,
-    disks::{SYS_BLOCK, device},
+    disks::SYS_BLOCK,
+    encryption,
     error::{StartError, cannot},
     growth,
     identity::{self, Identity},
@@ -83,6 +84,8 @@ fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result
     }
     modules::create_static_nodes();
     network::names::apply(words, &handover.adapters);
+    // It may start and stop a network of its own.
+    let state = encryption::state_device(slots, &record, words)?;
     network::static_ip::apply(words);
     // What cannot be listed is asked for once more, which harms nobody.
     let (network, faults) = Network::read(words, &net::locals().unwrap_or_default());
@@ -92,7 +95,9 @@ fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result
     tell(memory::prevent_thrashing(words));
     // Asking for an address takes longer than all the mounting.
     let claim = begin_claim(words, &network);
-    mount_state(slots, words)?;
+    repair::mount_state(&state, words).map_err(StartError::State)?;
+    provisioning::schedule(words).map_err(cannot("schedule the provisioning"))?;
+    growth::file_system(&state, words).map_err(StartError::State)?;
     let record = BootRecord { log: logs::keep(&in_new_root(LOGS_PATH), handover.log), ..record };
     stage1::write_record(&record)?;
     if !record.proven
@@ -102,10 +107,12 @@ fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result
         // have it written down as failed for the whole cluster.
         console::say(console::chain(&error));
     }
-    provisioning::schedule(words).map_err(cannot("schedule the provisioning"))?;
+
     let key_file = in_new_root(settings::value(words, "key-file"));
     if let Err(error) = cluster_key::keep(&key_file, &in_new_root("boot")) {
         console::say_for_the_log(format_args!("cannot install the cluster key: {}", console::chain(&error)));
+    } else if !provisioning::is_pending() {
+        encryption::remove_boot_secrets(Path::new(SYSROOT)).unwrap_or_else(console::say_for_the_log);
     }
     let identity = identify(network.hostname())?;
     if let Identity::New(_) = identity {
@@ -194,14 +201,6 @@ fn distinguish(slots: &mut Slots) {
     if let Err(error) = renewed {
         console::say(format_args!("cannot assign new GUIDs to the partitions: {}", console::chain(&error)));
     }
-}
-
-fn mount_state(slots: &mut Slots, words: &[Word]) -> Result<(), StartError> {
-    let state = slots.state().ok_or_else(|| StartError::NoState { disk: slots.disk().path().to_owned() })?;
-    let state = growth::partition(slots, state);
-    let device = device(slots.disk(), state.number, state.first_lba)?;
-    repair::mount_state(&device, words).map_err(StartError::State)?;
-    growth::file_system(&device, words).map_err(StartError::State)
 }
 
 /// Leaves word that this slot came as far as this, for whoever boots after it.

@@ -181,6 +181,13 @@ fn file_system(path: &Path) -> io::Result<libc::statfs> {
     Ok(told)
 }
 
+/// The logical sector size of a block device.
+pub fn sector_bytes(device: &str) -> io::Result<libc::c_int> {
+    let (device, mut bytes) = (File::open(device)?, 0);
+    // SAFETY: the kernel writes one int.
+    check(unsafe { libc::ioctl(device.as_raw_fd(), libc::BLKSSZGET, &raw mut bytes) }).map(|_| bytes)
+}
+
 /// Zeroes a range of a block device.
 pub fn zero(device: &File, offset: u64, bytes: u64) -> io::Result<()> {
     /// Source: linux/fs.h.

@@ -10,8 +10,10 @@ use std::path::Path;
 
 use proa_update_disk::{Disk, Slots};
 use proa_update_model::boot_record::{BootRecord, RECORD_PATH};
+use proa_update_model::layout;
 
 use crate::disks::{SYS_BLOCK, device};
+use crate::encryption::HEADER_BYTES;
 use crate::error::{StartError, cannot};
 use crate::{console, mounts::in_new_root, sys, watchdog};
 
@@ -40,14 +42,17 @@ pub(crate) fn is_requested(slots: &Slots) -> bool {
     request.zip(slots.state()).is_some_and(|(request, state)| request == state.guid.to_string())
 }
 
-/// Zeroes everything except the slots, which hold only public releases, and powers off.
+/// Zeroes everything except the slots, which hold only public releases, and ciphertext. Then it powers off.
 pub(crate) fn run(slots: &Slots) -> Result<Infallible, StartError> {
     console::say("this machine was retired: erasing its disk");
     // A large disk takes hours. If the watchdog fires even so, the wipe starts again.
     let _ = watchdog::disarm();
     sys::unmount(&in_new_root("boot")).map_err(cannot("unmount the boot partition"))?;
     for partition in [slots.state(), slots.boot_partition()].into_iter().flatten() {
-        zero(&device(slots.disk(), partition.number, partition.first_lba)?)
+        let has_only_ciphertext = partition.type_guid == layout::ENCRYPTED_STATE_TYPE
+            && partition.attributes & layout::ENCRYPTING == 0;
+        let erase = if has_only_ciphertext { zero_header } else { zero };
+        erase(&device(slots.disk(), partition.number, partition.first_lba)?)
             .map_err(cannot("erase a partition"))?;
     }
     zero_tables(slots.disk()).map_err(cannot("erase the partition table"))?;
@@ -64,6 +69,15 @@ fn zero(path: &Path) -> io::Result<()> {
     let mut device = File::options().write(true).open(path)?;
     let bytes = device.seek(SeekFrom::End(0))?;
     sys::zero(&device, 0, bytes)?;
+    device.sync_all()
+}
+
+/// Destroys all keys of a LUKS2 volume. Its end is zeroed too, so that the installer finds the disk empty.
+fn zero_header(path: &Path) -> io::Result<()> {
+    let mut device = File::options().write(true).open(path)?;
+    for offset in [0, device.seek(SeekFrom::End(0))? - HEADER_BYTES] {
+        sys::zero(&device, offset, HEADER_BYTES)?;
+    }
     device.sync_all()
 }
 

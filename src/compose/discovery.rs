@@ -10,7 +10,9 @@ use crate::interpolate::{self, Environment};
 use crate::node::Node;
 use crate::{dotenv, yaml};
 
-const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The default names of a Compose file, in the order of precedence.
+pub const FILE_NAMES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDE_NAMES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",

@@ -9,6 +9,8 @@
 mod canonical;
 mod diagnostic;
 mod discovery;
+pub mod dockerfile;
+pub mod dockerignore;
 mod dotenv;
 mod files;
 mod interpolate;
@@ -28,9 +30,11 @@ mod validate;
 mod yaml;
 
 pub use diagnostic::{Diagnostic, Position};
-pub use discovery::{Options, project_name};
+pub use discovery::{FILE_NAMES, Options, project_name};
 pub use files::{FileKind, Files, Metadata, STDIN};
 pub use loader::{Project, load};
 pub use node::{Node, Tag, Value};
+pub use shell_words::split as split_words;
+pub use translate::build::{Build, Dockerfile, Secret};
 pub use translate::{Translation, translate};
 pub use yaml::parse_untyped;

@@ -28,6 +28,13 @@ pub struct Project {
     pub(crate) inactive: crate::node::Map,
 }
 
+impl Project {
+    /// The profile that activates a service, if it is inactive.
+    pub fn profile_of(&self, service: &str) -> Option<String> {
+        Some(self.inactive.get(service)?.list("profiles").first()?.string())
+    }
+}
+
 /// Reads a project. Warnings are added to `warnings` even on failure, which they often explain.
 ///
 /// # Errors

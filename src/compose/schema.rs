@@ -228,6 +228,7 @@ pub static SERVICE: Kind = Object(&[
     ("models", Short(short::names, &Named(&Nullable(&Object(&[("endpoint_var model_var", Text)]))))),
     ("x-proa", Object(&[
         ("at_most_once", Bool),
+        ("schedule", Text),
         ("stateful", Explicit(&Bool)),
         ("store_prefixes", ONE_OR_MORE),
         ("readiness", READINESS),

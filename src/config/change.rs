@@ -15,10 +15,10 @@ pub const MAX_FILES_BYTES: usize = 4 << 20;
 pub const MAX_TIMEOUT_S: u64 = 900;
 const MAX_PARAMETERS_BYTES: usize = 64 << 10;
 /// Network parameters. They can be repeated.
-const NETWORK: [&str; 6] = ["ip", "ifname", "nameserver", "vlan", "bond", "rd.route"];
+pub const NETWORK: [&str; 6] = ["ip", "ifname", "nameserver", "vlan", "bond", "rd.route"];
 /// Parameters that could prevent the return to the previous settings, or that have their own command.
 const PROTECTED: [&str; 5] = ["proa.key", "proa.key-file", "proa.plain", "proa.slot", "proa.disk"];
-const PROTECTED_PATHS: [&str; 16] = [
+const PROTECTED_PATHS: [&str; 17] = [
     "/bin",
     "/boot",
     "/dev",
@@ -32,6 +32,7 @@ const PROTECTED_PATHS: [&str; 16] = [
     "/usr",
     "/etc/machine-id",
     "/var/lib/proa/config",
+    "/var/lib/proa/encryption",
     "/var/lib/proa/key",
     "/var/lib/proa/machine-id",
     "/var/lib/proa/provision",
@@ -43,6 +44,8 @@ const READERS: &[(&str, &[&str])] = &[
     ("fleet.", &["fleetd", "netd", "proad"]),
     ("network.", &["netd"]),
     ("omaha.", &["proad"]),
+    ("proa.encrypt", &["proad"]),
+    ("proa.tang", &["proad"]),
     ("proad.", &["proad"]),
     ("update.", &["locksmithd", "proad", "update-engine"]),
     ("/etc/containers/certs.d/", &[]),

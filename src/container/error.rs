@@ -22,6 +22,9 @@ pub enum Error {
     /// The image is absent and may not be pulled.
     #[error("image {0} is not on this machine and pull_policy is never; load the image or change the policy")]
     NoImage(String),
+    /// An image of the cluster cannot be built, loaded or fetched.
+    #[error("{0}")]
+    Image(String),
     /// Data is unavailable.
     #[error(transparent)]
     Volume(#[from] proa_volume_executor::Error),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, os::fd::AsFd};
 
 use proa_docker_engine::{STORAGE, bring, records};
+use proa_fleet_model::images::{Digest, copy_name, id_of};
 use proa_fleet_model::runtime::image::{Reference, configuration_path};
 use proa_fleet_model::service::container::{
     Container, PullPolicy, STATUS_PULLED, STATUS_PULLING, STATUS_VOLUMES,
@@ -44,7 +45,7 @@ impl Image {
     }
 }
 
-fn images() -> Vec<Value> {
+pub fn images() -> Vec<Value> {
     records("overlay-images", "images.json")
 }
 
@@ -57,7 +58,7 @@ pub fn ensure(container: &Container) -> Result<Image, Error> {
             set_status(STATUS_PULLING);
             // Replicas that start together download their image once.
             let _lock = replica::lock(&fingerprint(container.image.as_bytes()))?;
-            find().map_or_else(|| download(container, &[]), Ok)?
+            find().map_or_else(|| obtain(container), Ok)?
         }
     };
     let id = record["id"].as_str().unwrap_or_default().to_owned();
@@ -67,6 +68,32 @@ pub fn ensure(container: &Container) -> Result<Image, Error> {
     let json = fs::read(&path).or_else(|_| podman::output(&["image", "inspect", format, &id]))?;
     let json: Value = serde_json::from_slice(&json).map_err(|error| Error::invalid(&path, error))?;
     Ok(Image { id, config: json["config"].clone() })
+}
+
+/// Gets an absent image from its registry or from other machines, and returns its record.
+fn obtain(container: &Container) -> Result<Value, Error> {
+    let reference = Reference::parse(&container.image);
+    let import = |root: &Digest, name: &str| {
+        crate::images::import(root, name)?;
+        reference.find(&images()).cloned().ok_or_else(|| Error::Pull(container.image.clone()))
+    };
+    if let Some(id) = id_of(&container.image) {
+        return import(&id, &container.image);
+    }
+    // Only a digest can prove that another machine has the right image.
+    let manifest =
+        reference.digest.and_then(|it| it.parse().ok()).filter(|_| container.pull != PullPolicy::Never);
+    let Some(manifest) = manifest else { return download(container, &[]) };
+    if responds(&reference).map_err(Error::io("start podman"))?
+        && let Ok(record) = download(container, &["--retry=0"])
+    {
+        return Ok(record);
+    }
+    eprintln!("warning: cannot pull {}; trying the other machines", container.image);
+    import(&manifest, &copy_name(&manifest)).or_else(|error| {
+        eprintln!("warning: {}", proa_base::cli::chain(&error));
+        download(container, &[])
+    })
 }
 
 /// Pulls the image and returns its record.
@@ -100,7 +127,6 @@ pub fn pull(unit_file: &Path) -> Result<(), Error> {
     if !volumes.is_empty() {
         status += &format!("{STATUS_VOLUMES}{}", Value::from(volumes));
     }
-    eprintln!("{status}");
     set_status(&status);
     Ok(())
 }

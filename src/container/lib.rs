@@ -4,8 +4,11 @@
 //! detached. From then on it signals the container through a pidfd, runs health checks with crun, and
 //! receives the exit status from conmon, which it adopts as a subreaper.
 
+mod attach;
 mod cleanup;
 mod commands;
+mod connection;
+mod copy;
 mod crun;
 mod error;
 mod exec;
@@ -13,11 +16,13 @@ mod files;
 mod freezer;
 mod hooks;
 mod image;
+pub mod images;
 mod mounts;
 mod network;
 mod network_owner;
 mod output;
 mod podman;
+mod port;
 mod readiness;
 mod replica;
 mod run;
@@ -25,6 +30,7 @@ mod supervisor;
 mod syscall;
 pub mod terminal;
 
+pub use attach::run_attached;
 pub use cleanup::cleanup;
 pub use error::Error;
 pub use exec::serve_exec;

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use proa_fleet_model::runtime::arguments::{self, ENVIRONMENT_FILE, LABEL_FILE, Launch, MONITOR_PID_FILE};
+use proa_fleet_model::runtime::arguments::{
+    self, ENVIRONMENT_FILE, LABEL_FILE, Launch, MONITOR_PID_FILE, PID_FILE,
+};
 use proa_fleet_model::runtime::variables::{self, Placeholders};
 use proa_fleet_model::runtime::{health_check, readiness};
 use proa_fleet_model::service::container::{Instance, RestartCondition, STATUS_STARTING};
@@ -18,7 +20,7 @@ use crate::output::{self, Relay};
 use crate::replica::{self, Replica, set_ready, set_status};
 use crate::supervisor::{End, Lifecycle, Supervisor};
 use crate::syscall::{self, Process};
-use crate::{Error, cleanup, files, image, mounts, network, podman, terminal};
+use crate::{Error, attach, cleanup, files, image, mounts, network, podman, terminal};
 
 /// Runs the container of a replica's unit. Returns its exit status, or 0 after a requested stop.
 ///
@@ -27,19 +29,25 @@ use crate::{Error, cleanup, files, image, mounts, network, podman, terminal};
 pub fn run(unit_file: &Path) -> Result<u8, Error> {
     let replica = Replica::load(unit_file)?;
     loop {
-        if let Some(status) = run_container(&replica)? {
-            return Ok(status);
+        if let Some((status, is_stopped)) =
+            run_container(&replica, |command| connect_streams(&replica.instance, command))?
+        {
+            return Ok(if is_stopped { 0 } else { status });
         }
         eprintln!("restarting, because the container whose network this one shares has exited");
     }
 }
 
-/// Runs one container. Returns `None` if it must start again in a new network namespace, whatever its restart policy.
-fn run_container(replica: &Replica) -> Result<Option<u8>, Error> {
+/// Runs one container. Returns its exit status and whether the unit was stopped, or `None` if it must start again in a
+/// new network namespace, whatever its restart policy.
+pub fn run_container<S>(
+    replica: &Replica,
+    connect: impl FnOnce(&mut Command) -> io::Result<S>,
+) -> Result<Option<(u8, bool)>, Error> {
     let (command, lifecycle, _claims) = prepare(replica)?;
     // Up to here SIGTERM ends the process, which systemd counts as a clean stop.
     let termination = syscall::catch_termination().map_err(Error::io("handle signals"))?;
-    let (status, end) = execute(replica, command, &lifecycle, &termination)?;
+    let (status, end) = execute(replica, command, connect, &lifecycle, &termination)?;
     // The container may have noticed the loss first.
     let has_lost_network = end == Some(End::NetworkLost)
         || (status != 0 && lifecycle.network_owner.as_ref().is_some_and(NetworkOwner::has_exited));
@@ -59,7 +67,7 @@ fn run_container(replica: &Replica) -> Result<Option<u8>, Error> {
     if status == 0 && !is_stopped && (replica.instance.job || !restarts) {
         set_ready();
     }
-    Ok(Some(if is_stopped { 0 } else { status }))
+    Ok(Some((status, is_stopped)))
 }
 
 /// Creates everything that the container needs. Returns `podman run`, its checks and hooks, and the claims on its data.
@@ -123,16 +131,23 @@ fn prepare(replica: &Replica) -> Result<(Command, Lifecycle, Vec<Claim>), Error>
 }
 
 /// Starts the container, and returns its exit status and the cause once conmon has removed it.
-fn execute(
+fn execute<S>(
     replica: &Replica,
     mut command: Command,
+    connect: impl FnOnce(&mut Command) -> io::Result<S>,
     lifecycle: &Lifecycle,
     termination: &impl AsFd,
 ) -> Result<(u8, Option<End>), Error> {
-    let _streams = connect_streams(&replica.instance, &mut command)
-        .map_err(Error::io("create the container's streams"))?;
-    let status = syscall::adopting_orphans(move || command.status()).map_err(Error::io("start podman"))?;
-    if !status.success() {
+    let _streams = connect(&mut command).map_err(Error::io("create the container's streams"))?;
+    let pid_file = replica::directory(&replica.unit).join(PID_FILE);
+    let start = move || match replica.instance.container.options.iter().any(|it| it == arguments::FOREGROUND)
+    {
+        true => attach::start_in_foreground(command, &pid_file),
+        false => command.spawn().and_then(|mut podman| podman.wait().map(|_| podman)),
+    };
+    let mut podman = syscall::adopting_orphans(start).map_err(Error::io("start podman"))?;
+    if let Some(status) = podman.try_wait().map_err(Error::io("wait for podman"))?.filter(|it| !it.success())
+    {
         return Ok((status.code().map_or(1, |code| code as u8), None));
     }
     let monitor = files::read_pid(&replica::directory(&replica.unit).join(MONITOR_PID_FILE))?;
@@ -141,6 +156,8 @@ fn execute(
     let supervisor = Supervisor::attach(replica, &monitor, termination.as_fd(), network_owner)?;
     let end = supervisor.map(|supervisor| supervisor.run(lifecycle)).transpose()?;
     let status = monitor.reap().map_err(Error::io("wait for conmon"))?;
+    // In the foreground, it may still be relaying the last output.
+    podman.wait().map_err(Error::io("wait for podman"))?;
     Ok((if end == Some(End::PostStartFailed) { 1 } else { status }, end))
 }
 

@@ -50,6 +50,13 @@ impl Keys {
         std::iter::once(&self.own).chain(&self.others)
     }
 
+    /// These keys together with all of `other`.
+    #[must_use]
+    pub fn including(&self, other: Option<&Self>) -> Self {
+        let added = other.into_iter().flat_map(Self::all).filter(|key| self.all().all(|own| own != *key));
+        Self { others: self.others.iter().chain(added).cloned().collect(), ..self.clone() }
+    }
+
     /// What tells them from others, and says nothing of them.
     pub fn names(&self) -> String {
         let mut names: Vec<String> = self.all().map(ClusterKey::cluster).collect();

@@ -6,6 +6,7 @@
 
 mod authority;
 mod cipher;
+mod disk;
 mod file;
 mod inventory;
 mod out;
@@ -16,6 +17,7 @@ mod secret;
 
 pub use authority::{Authority, Identity, MACHINE_HOST, Person, made_unix_s};
 pub use cipher::CipherKey;
+pub use disk::{UnlockKey, fingerprint, seal_recovery_key};
 pub use file::{BadFile, Keys};
 pub use inventory::{BadName, IDENTITIES_PREFIX, IdentityRecord, Sighting, check_name, revocation_warning};
 pub use out::{OUT_PREFIX, ShutOut};

@@ -5,6 +5,7 @@
 
 use p256::ecdsa::signature::Signer as _;
 use p256::ecdsa::{Signature, SigningKey};
+use p256::elliptic_curve::point::AffineCoordinates as _;
 use rcgen::{Error, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 
 use crate::ClusterKey;
@@ -33,6 +34,13 @@ impl Pair {
         let signing = (0..=u8::MAX).find_map(made).expect("256 of 2^32 are not all of them");
         let public = signing.verifying_key().to_encoded_point(false).as_bytes().to_vec();
         Self { signing, public }
+    }
+
+    /// The ECDH secret shared with the owner of a public key; `None` if that is not a point on the curve.
+    pub fn agree(&self, public: &[u8]) -> Option<Vec<u8>> {
+        let peer = p256::PublicKey::from_sec1_bytes(public).ok()?;
+        let point = (peer.to_projective() * **self.signing.as_nonzero_scalar()).to_affine();
+        Some(point.x().to_vec())
     }
 
     /// The private key in PKCS#8.

@@ -284,7 +284,7 @@ fn bash_completes_by_the_script() {
     let cases = [
         ("proa fleetc",                     "fleetctl"),
         ("proa fleetctl dr",                "drain"),
-        ("fleetctl sta",                    "start status"),
+        ("fleetctl sta",                    "start stats status"),
         ("fleetctl start --no",             "--no-block"),
         ("fleetctl start w",                "web.service"),
         ("etcdctl lease ",                  "grant revoke timetolive list keep-alive"),

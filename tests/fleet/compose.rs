@@ -34,7 +34,8 @@ fn verify_prints_each_warning_and_refusal_on_its_own_line() {
     fs::create_dir(&site).unwrap();
     symlink("../a.yml", site.join("outside")).unwrap();
     symlink(".", site.join("loop")).unwrap();
-    let text = "services:\n  web:\n    volumes: ['./site:/site:ro']\n    build: .\n    gpus: all\n";
+    let text =
+        "services:\n  web:\n    volumes: ['./site:/site:ro']\n    build: {ssh: [default]}\n    gpus: all\n";
     fs::write(project.path().join("a.yml"), text).unwrap();
     let output = fleetctl(project.path(), "verify a.yml");
     assert_eq!(output.status.code(), Some(1));

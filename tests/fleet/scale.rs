@@ -1,5 +1,6 @@
 //! Batches, pages and a power failure, with a real store, engine, API and fleetctl, and simulated machines.
 
+#[allow(dead_code, reason = "shared with the benchmark")]
 #[path = "../bench/fleet/machine.rs"]
 mod simulated;
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod command;
+mod encryption;
 mod includes;
 mod mutation;
 mod network;

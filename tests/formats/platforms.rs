@@ -110,7 +110,7 @@ fn the_keys_survive_an_error_anywhere_else_in_the_file() {
     let mut files = errors.map(|error| cloud_config(&format!("{error}{access}"))).to_vec();
     files.push(cloud_config(&format!("{access}  parameters: [etcd.nmae=a]")));
     files.push(ignition(&format!(
-        r#""storage": {{"luks": [{{"name": "a", "device": "/dev/sdb"}}]}},
+        r#""storage": {{"raid": [{{"name": "a", "devices": ["/dev/sdb"]}}]}},
            "passwd": {{"users": [{{"name": "core", "sshAuthorizedKeys": ["{SSH_KEY}"]}}]}},
            "kernelArguments": {{"shouldExist": ["etcd.nmae=a", "proa.key={key}"]}}"#
     )));

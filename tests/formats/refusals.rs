@@ -38,7 +38,8 @@ fn invalid_cloud_config_is_refused_with_its_position() {
 fn invalid_ignition_is_refused_with_its_position() {
     #[rustfmt::skip]
     let cases = [
-        (r#""luks": [{"name": "a"}]"#,                                      "f:2:13: storage.luks: Proa cannot encrypt"),
+        (r#""luks": [{"name": "a"}]"#,                                      "f:2:22: storage.luks[0].device"),
+        (r#""luks": [{"name": "a/b", "device": "/dev/sdb"}]"#,              "expected up to 64 letters"),
         (r#""raid": [{"name": "a"}]"#,                                      "cannot create RAID"),
         (r#""files": [{"path": "a"}]"#,                                     "absolute path"),
         (r#""files": [{"path": "/a", "mode": "0644"}]"#,                    "decimal mode"),

@@ -37,6 +37,14 @@ fn validation_of_user_data_knows_the_programs() {
 }
 
 #[test]
+fn a_release_of_this_image_declares_that_it_unlocks_disks() {
+    if has_image() {
+        let slot = proa_release::seal::Slot::read(&image_dir().join("slot")).unwrap();
+        assert!(slot.has_name("unlocks-luks2") && !slot.has_name("unlocks-luks"));
+    }
+}
+
+#[test]
 fn the_kernel_is_hardened() {
     const OPTIONS: &str = "INIT_ON_ALLOC_DEFAULT_ON HARDENED_USERCOPY FORTIFY_SOURCE SLAB_FREELIST_RANDOM
         SLAB_FREELIST_HARDENED SHUFFLE_PAGE_ALLOCATOR RANDOMIZE_BASE RANDOMIZE_MEMORY RANDOMIZE_KSTACK_OFFSET_DEFAULT

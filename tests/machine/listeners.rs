@@ -250,7 +250,7 @@ fn every_route_of_the_machine_api_checks_the_role(place: &Place, machine: &Machi
             readable.extend(response.starts_with("200").then_some(path));
         }
     }
-    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /metrics /v1/backup-status /v1/disk /v1/trash /fleet/v1/secrets";
+    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /metrics /v1/backup-status /v1/disk /v1/trash /v1/images /v1/images/builder /v1/alerts /fleet/v1/secrets";
     assert_eq!(readable.join(" "), expected);
     assert!(ask(&operator, "GET", "/v1/files/%2Fvar%2Flib%2Fproa%2Fkey").contains(key));
     // Not even while the other ports accept clients without a key.

@@ -47,6 +47,19 @@ docker run --name leak --network none busybox busybox awk -v quickly="$quickly" 
 dmesg | grep 'Out of memory: Killed process .*busybox'
 [ "$(lease)" = "$lease_before" ]
 
+echo "a build that leaks memory is killed at its own limit, and the container beside it is not"
+docker run -d --name bystander --network none busybox busybox sleep 999 >/dev/null
+kills=$(dmesg | grep -c 'Out of memory: Killed')
+mkdir /run/leak; echo 'services: {leak: {build: {context: ., network: none}}}' >/run/leak/compose.yaml
+printf 'FROM busybox\nRUN busybox tail /dev/zero' >/run/leak/Dockerfile
+if fleetctl -f /run/leak/compose.yaml build 2>/run/leak.log; then false; fi
+cat /run/leak.log
+grep -q 'out of memory: the limit is' /run/leak.log
+[ "$(dmesg | grep -c 'Out of memory: Killed')" = "$kills" ]
+[ "$(docker inspect -f '{{.State.Running}}' bystander)" = true ]
+docker rm -f -t 0 bystander >/dev/null
+[ "$(lease)" = "$lease_before" ]
+
 echo "a container that fills the disk leaves space for the store and for cleanup"
 docker run --name fill --network none -v data:/data busybox busybox sh -c '
     for size in 256M 16M 1M 4K; do while n=$((n + 1)); busybox fallocate -l $size /data/$n; do :; done; done

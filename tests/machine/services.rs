@@ -1,7 +1,9 @@
 //! Services on machines with the image's systemd and podman.
 
 mod data;
+mod failover;
 mod fencing;
+mod large_cluster;
 mod lifecycle;
 mod names;
 mod secrets;

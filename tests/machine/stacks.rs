@@ -1,7 +1,8 @@
 //! Deploys a collection of Compose projects, one after another, on a machine with systemd and podman.
 //!
 //! No real image runs. An override file gives each service a stand-in image, with an entrypoint and a
-//! health check command that exist in it, and no `monitor` period. All other keys stay as written.
+//! health check command that exist in it, and no `monitor` period. A service that has only `build` is built, from a
+//! stand-in for its missing Dockerfile. All other keys stay as written.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -50,7 +51,7 @@ fn compose_projects_come_up_and_go_down() {
     for project in projects() {
         let name = project.file_name().unwrap().to_str().unwrap().to_owned();
         match json(&run_in(&project, &proa(), "fleetctl config --json")) {
-            Ok(model) if values(&model["services"]).all(|service| service["image"].is_string()) => {
+            Ok(model) => {
                 assert!(
                     std::process::Command::new("cp")
                         .arg("-r")
@@ -62,7 +63,7 @@ fn compose_projects_come_up_and_go_down() {
                 services.extend(values(&model["services"]).cloned());
                 names.push(name);
             }
-            Ok(_) => println!("{name}: not counted: a service has no image"),
+
             Err(cause) => print!("{name}: not counted: {cause}"),
         }
     }
@@ -95,7 +96,7 @@ fn metadata(services: &[Value]) -> String {
     Vec::from_iter(labels).join(",")
 }
 
-/// Pushes an image that has every user and group that the services name.
+/// Pushes an image that has every user and group that the services name, and the usual commands for their hooks.
 fn push_stand_in(machine: &Machine, services: &[Value]) {
     let accounts =
         services.iter().flat_map(|it| text(&it["user"]).split(':').chain(values(&it["group_add"]).map(text)));
@@ -115,7 +116,8 @@ fn push_stand_in(machine: &Machine, services: &[Value]) {
     machine.write("/tmp/image/etc/localtime", "");
     machine.write("/tmp/image/stand-in/serve", SERVE);
     machine.ask(&format!(
-        "set -e; cd /tmp/image; cp /usr/bin/busybox stand-in; chmod -R 755 .
+        "set -e; cd /tmp/image; cp /usr/bin/busybox stand-in; mkdir bin; for name in $(busybox --list); do ln -s /stand-in/busybox bin/$name; done
+         chmod -R 755 .
          tar -c . | docker import --change 'EXPOSE 80' - {ADDRESS}/stand-in; docker push {ADDRESS}/stand-in"
     ));
 }
@@ -140,6 +142,12 @@ fn override_file(model: &Value) -> Value {
             "entrypoint": if is_job(model, name) { succeed.clone() } else { json!(["/stand-in/serve", ports]) },
             "deploy": {"update_config": {"monitor": "0s"}},
         });
+        if service["image"].is_null() {
+            keys.as_object_mut().unwrap().remove("image");
+            if !text(&service["build"]["context"]).starts_with('/') {
+                keys["build"] = json!({"context": GIT_STAND_IN});
+            }
+        }
         if text(&service["healthcheck"]["test"][0]).starts_with("CMD") {
             keys["healthcheck"] = json!({"test": ["CMD", succeed[0], succeed[1]]});
         }
@@ -153,6 +161,9 @@ fn override_file(model: &Value) -> Value {
 
 /// The directory that replaces the exports of the authors' NFS servers.
 const NFS_STAND_IN: &str = "/srv/nfs";
+
+/// The directory that replaces the authors' Git repositories.
+const GIT_STAND_IN: &str = "/srv/git";
 
 fn is_nfs(volume: &Value) -> bool {
     text(&volume["driver_opts"]["type"]).starts_with("nfs")
@@ -169,6 +180,24 @@ fn create_prerequisites(machine: &Machine, model: &Value) {
         if resource["external"] == true {
             script.push(format!("echo stand-in | fleetctl secret set {}", quote(text(&resource["name"]))));
         }
+    }
+    for build in values(&model["services"]).map(|it| &it["build"]).filter(|it| it.is_object()) {
+        let context = Some(text(&build["context"])).filter(|it| it.starts_with('/')).unwrap_or(GIT_STAND_IN);
+        let (file, stage) =
+            (Path::new(context).join(text(&build["dockerfile"])), build["target"].as_str().unwrap_or("last"));
+        script.push(format!(
+            r#"p={}; mkdir -p {} "${{p%/*}}"; printf 'FROM {ADDRESS}/stand-in AS %s\nCOPY . /source\n' {} >>"$p""#,
+            quote(file.to_str().unwrap()),
+            quote(context),
+            quote(stage)
+        ));
+    }
+    for device in values(&model["services"]).flat_map(|it| values(&it["devices"])) {
+        // Hardware is missing here like any other file.
+        script.push(format!(
+            r#"p={}; [ -e "$p" ] || {{ mkdir -p "${{p%/*}}"; mknod "$p" c 1 3; }}"#,
+            quote(text(&device["source"]))
+        ));
     }
     for volume in values(&model["volumes"]) {
         if volume["external"] == true {

@@ -140,6 +140,18 @@ impl Machine {
         }
     }
 
+    /// The first of `wanted` that the console has shown or shows within `timeout`. Nothing is consumed.
+    pub fn hear_any<'a>(&self, wanted: &[&'a str], timeout: Duration) -> Option<&'a str> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let found = wanted.iter().find(|text| self.said.lock().unwrap().contains(**text));
+            if found.is_some() || Instant::now() >= deadline {
+                return found.copied();
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+
     pub fn type_line(&mut self, line: &str) {
         writeln!(self.qemu.stdin.as_mut().unwrap(), "{line}").unwrap();
     }

@@ -1,6 +1,6 @@
 //! The demo application's images, `demo.proa.test/busybox` and `demo.proa.test/valkey`, on namespace machines.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 
 use proa_qemu::registry;
 
@@ -14,14 +14,23 @@ pub fn start_cluster(count: usize, parameters: &str) -> Option<Cluster> {
     if !has_image() || !as_root_in_namespaces() {
         return None;
     }
-    let images = image_dir().join("demo-images");
-    assert!(images.is_dir(), "{} is missing; run `make demo-images`", images.display());
-    let place = Place::new(count + 1);
-    let listener = TcpListener::bind((GATEWAY, 0)).unwrap();
-    registry::serve(&listener, &images).unwrap();
+    let (place, mirror) = (Place::new(count + 1), serve());
     for number in 1..=count {
         let files = place.path(&format!("machine{number}/files"));
         crate::namespaces::run(&format!("mkdir -p '{0}' && cp -R buildroot/demo '{0}'", files.display()));
     }
-    Some(Cluster::start_in(place, count, &registry::with_mirror(parameters, listener.local_addr().unwrap())))
+    Some(Cluster::start_in(place, count, &registry::with_mirror(parameters, mirror)))
+}
+
+/// Serves the images on the machines' network, which must exist. Returns the kernel parameters that use them.
+pub fn serve_images() -> String {
+    registry::with_mirror("", serve())
+}
+
+fn serve() -> SocketAddr {
+    let images = image_dir().join("demo-images");
+    assert!(images.is_dir(), "{} is missing; run `make demo-images`", images.display());
+    let listener = TcpListener::bind((GATEWAY, 0)).unwrap();
+    registry::serve(&listener, &images).unwrap();
+    listener.local_addr().unwrap()
 }

@@ -44,3 +44,4 @@ pub mod traffic;
 pub mod typed;
 pub mod updater;
 pub mod userland;
+pub mod webhook;

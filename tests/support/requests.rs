@@ -72,7 +72,7 @@ pub fn calls() -> Vec<(&'static str, Value, &'static str)> {
 }
 
 /// Other requests: method, path, and who may send it beside an operator.
-pub const PAGES: [(&str, u16, &str, &str); 18] = [
+pub const PAGES: [(&str, u16, &str, &str); 26] = [
     ("GET", 2379, "/v2/keys/_coreos.com?recursive=true", "viewer"),
     ("PUT", 2379, "/v2/keys/_coreos.com/fleet/job/a?value=x", ""),
     ("DELETE", 2379, "/v2/keys/_coreos.com?recursive=true", ""),
@@ -86,6 +86,14 @@ pub const PAGES: [(&str, u16, &str, &str); 18] = [
     ("PUT", 49153, "/fleet/v1/units/a.service", ""),
     ("DELETE", 49153, "/fleet/v1/units/a.service", ""),
     ("POST", 49153, "/fleet/v1/units/a.service/restart", ""),
+    ("POST", 49153, "/fleet/v1/units/a.service/exec", ""),
+    ("POST", 49153, "/fleet/v1/services/a/stop", ""),
+    ("POST", 49153, "/fleet/v1/services/a/start", ""),
+    ("POST", 49153, "/fleet/v1/services/a/restart", ""),
+    ("GET", 49153, "/fleet/v1/machines/00000000000000000000000000000007/usage", "viewer"),
+    ("GET", 49153, "/fleet/v1/machines/00000000000000000000000000000007/journal?services=a", "viewer"),
+    ("POST", 49153, "/v1/images/builds/a", ""),
+    ("POST", 49153, "/v1/images/uploads", ""),
     ("PUT", 49153, "/fleet/v1/cordons/self", ""),
     ("PATCH", 49153, "/fleet/v1/machines", ""),
     ("POST", 3333, "/v1/pre-reboot", ""),

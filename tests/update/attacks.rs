@@ -1,13 +1,13 @@
 //! What an attacker can try who owns the update server and the network: each is
 //! refused, and nothing becomes bootable.
 
-use std::{io::Write as _, sync::Arc, time::Duration};
+use std::{io::Write as _, process::Command, sync::Arc, time::Duration};
 
 use proa_test_support::message_bus::{Bus, client};
 use proa_test_support::updater::{
     Got, Machine, Publisher, Release, Server, Wish, offer, payload_part, respond, system,
 };
-use proa_update_model::slots::SlotFlags;
+use proa_update_model::{layout, slots::SlotFlags};
 
 const MIB: u64 = 1 << 20;
 
@@ -206,4 +206,19 @@ fn answers_that_are_none_are_refused() {
     field.assert_refused("redirected question", &elsewhere, "redirects are not followed");
     let failing = Server::start(|_, stream| respond(stream, "500 Internal Server Error", "", b""));
     field.assert_refused("a server in trouble", &failing, "responded with 500");
+}
+
+#[test]
+fn an_encrypted_machine_refuses_a_release_that_cannot_unlock_it() {
+    let Field { machine, good, _folder, .. } = field();
+    let script =
+        format!("echo type={} | /usr/sbin/sfdisk --quiet --append \"$0\"", layout::ENCRYPTED_STATE_TYPE);
+    assert!(Command::new("sh").args(["-c", &script]).arg(&machine.disk).status().unwrap().success());
+    let (server, before) = (Server::honest(good), std::fs::read(&machine.disk).unwrap());
+    let mut engine = machine.start(&server, &[]);
+    engine.wait_for("the refusal", |engine| {
+        engine.log().contains("cannot unlock this machine's encrypted disk")
+    });
+    engine.kill();
+    assert!(std::fs::read(&machine.disk).unwrap() == before);
 }

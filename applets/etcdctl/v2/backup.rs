@@ -1,11 +1,17 @@
 //! `backup`: a member's data dir, copied for a new cluster of one.
 
+#[cfg(feature = "machine")]
 use std::path::Path;
 
+#[cfg(feature = "machine")]
 use proa_etcd_member::log_dir;
+#[cfg(feature = "machine")]
 use proa_etcd_member::snapshot::{Carried, SnapshotError, backup as copy};
 
-use super::super::args::{Args, Flag, switch, value};
+#[cfg(feature = "machine")]
+use super::super::args::Args;
+use super::super::args::{Flag, switch, value};
+#[cfg(feature = "machine")]
 use super::super::emit;
 use super::{Context, End};
 
@@ -23,11 +29,13 @@ pub const BACKUP: &[Flag] = &[
     value("backup-wal-dir", "directory for the backup's log (default: inside the backup directory)"),
 ];
 
+#[cfg(feature = "machine")]
 pub async fn backup(context: &Context) -> Result<(), End> {
     context.no_arguments()?;
     copy_data_dir(&context.args, if context.args.is_on("with-v3") { Carried::All } else { Carried::V2 })
 }
 
+#[cfg(feature = "machine")]
 pub fn copy_data_dir(args: &Args, what: Carried) -> Result<(), End> {
     let folder = |flag: &str| match args.get(flag) {
         Some(path) if !path.is_empty() => Ok(Path::new(path)),
@@ -59,4 +67,9 @@ pub fn copy_data_dir(args: &Args, what: Carried) -> Result<(), End> {
         backup_dir.display()
     ));
     Ok(())
+}
+
+#[cfg(not(feature = "machine"))]
+pub async fn backup(_: &Context) -> Result<(), End> {
+    Err(End::plain("the client-only build cannot open a database; run this command on a machine".to_owned()))
 }

@@ -27,6 +27,12 @@ pub struct Up {
     /// print the generated units and the changes, without deploying
     #[argh(switch)]
     pub dry_run: bool,
+    /// also build the services that have an image to pull
+    #[argh(switch)]
+    pub build: bool,
+    /// leave out the dependencies of the named services
+    #[argh(switch)]
+    pub no_deps: bool,
     /// resolve image tags again, and update the services whose image has changed
     #[argh(switch)]
     pub pull: bool,
@@ -42,12 +48,18 @@ pub struct Up {
     /// do not wait for the deployment
     #[argh(switch, short = 'd')]
     pub no_block: bool,
+    /// the same as --no-block, unless --wait is given
+    #[argh(switch)]
+    pub detach: bool,
+    /// wait for the deployment (the default)
+    #[argh(switch)]
+    pub wait: bool,
     /// maximum time to wait, such as 10m; the deployment continues afterwards
     #[argh(option, from_str_fn(duration))]
     pub timeout: Option<Duration>,
     /// the Compose files to merge, a directory, or one .service or .container file (default: compose.yaml and
-    /// compose.override.yaml)
-    #[argh(positional)]
+    /// compose.override.yaml), and the services to deploy (default: all)
+    #[argh(positional, arg_name = "files|services")]
     pub files: Vec<String>,
 }
 
@@ -67,6 +79,9 @@ pub struct Down {
     /// also move its volumes and relative data directories to the trash
     #[argh(switch, short = 'v')]
     pub volumes: bool,
+    /// also remove the stack's services that are no longer in the file (always on; accepted for compatibility)
+    #[argh(switch, long = "remove-orphans")]
+    _remove_orphans: bool,
     /// do not ask for confirmation on a terminal
     #[argh(switch, short = 'y')]
     pub yes: bool,

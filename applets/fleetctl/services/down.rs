@@ -17,7 +17,7 @@ use super::{
 use crate::fleetctl::change::LOOK;
 
 /// A bare word is a name even if a directory has it too, so that `down db` never removes another project.
-fn name_to_remove(args: &Down) -> Result<Name, Error> {
+fn name_to_remove(outer: &Selection, args: &Down) -> Result<Name, Error> {
     let mut files = args.file.clone();
     match args.target.as_deref() {
         Some(file) if is_unit_file(file) && units::name(file)?.instance().is_none() => {
@@ -25,7 +25,7 @@ fn name_to_remove(args: &Down) -> Result<Name, Error> {
         }
         Some(word) => match word.parse::<Name>() {
             Ok(name) if !compose::is_compose(word) || std::path::Path::new(word).is_dir() => {
-                let is_alone = files.is_empty() && args.project_name.is_none();
+                let is_alone = files.is_empty() && args.project_name.is_none() && outer.is_default();
                 return is_alone
                     .then_some(name)
                     .ok_or_else(|| message("specify either a name or a project, not both"));
@@ -34,15 +34,14 @@ fn name_to_remove(args: &Down) -> Result<Name, Error> {
         },
         None => {}
     }
-    let (project, env_files) = (args.project_name.clone(), args.env_file.clone());
-    compose::project_name(&Selection { files, project, env_files, ..Selection::default() }).map_err(message)
+    compose::project_name(&outer.with(files, &args.project_name, &[], &args.env_file)).map_err(message)
 }
 
 /// Runs `fleetctl down`.
-pub async fn down(remote: &Remote, args: &Down) -> Result<u8, Error> {
+pub async fn down(remote: &Remote, outer: &Selection, args: &Down) -> Result<u8, Error> {
     /// Deleting a volume takes seconds, unless a container that is not a replica still uses it.
     const VOLUME_TIMEOUT: Duration = Duration::from_secs(300);
-    let name = name_to_remove(args)?;
+    let name = name_to_remove(outer, args)?;
     // The API falls back to the service of that name, which a project must never select.
     if args.target.as_deref() != Some(name.as_str())
         && let [service] = &statuses(remote, Some(name.as_str())).await?[..]

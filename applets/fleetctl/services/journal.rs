@@ -24,8 +24,19 @@ const NEW_REPLICA_LINES: u32 = 1000;
 /// A longer line is printed in pieces. journald splits at 48 KiB, which JSON may expand.
 const MAX_LINE_BYTES: usize = 1 << 20;
 
+/// Runs `fleetctl journal`.
+pub async fn dispatch(remote: &Remote, selection: &super::Selection, args: &Journal) -> Result<(), Error> {
+    let with = |unit: String| Journal { unit, output: args.output.clone(), ..*args };
+    let word = super::project::expand(remote, selection, &args.unit).await?;
+    if is_service(remote, &word).await {
+        return run(remote, &with(word)).await;
+    }
+    crate::fleetctl::show::journal(remote, &with(super::replica_unit(remote, &word).await.unwrap_or(word)))
+        .await
+}
+
 /// Whether a word names a service or a stack. A plain unit of the same name takes precedence.
-pub async fn is_service(remote: &Remote, word: &str) -> bool {
+async fn is_service(remote: &Remote, word: &str) -> bool {
     // A unit's full name needs no lookup, so its journal stays available while the store is down.
     let Some(unit) = units::name(word).ok().filter(|unit| unit.as_str() != word) else { return false };
     statuses(remote, Some(word)).await.is_ok_and(|services| !services.is_empty())
@@ -39,13 +50,13 @@ fn with_journal(services: Vec<ServiceStatus>) -> BTreeSet<UnitName> {
 }
 
 /// Prints each replica's recent lines in turn or, with `--follow`, all lines as they arrive.
-pub async fn run(remote: &Remote, args: &Journal) -> Result<(), Error> {
+async fn run(remote: &Remote, args: &Journal) -> Result<(), Error> {
     if args.follow {
         return follow(remote, args).await;
     }
     let mut result = Ok(());
     for unit in with_journal(statuses(remote, Some(&args.unit)).await?) {
-        match remote.text(unit.as_str(), &journal_query(args, args.lines)?).await {
+        match remote.text(unit.as_str(), &journal_query(args, args.lines())?).await {
             Ok(response) => print_lines(prefix(args, &unit), response.into_body()).await,
             Err(source) => result = Err(Error::OfUnit { unit: unit.to_string(), source }),
         }
@@ -62,7 +73,7 @@ async fn follow(remote: &Remote, args: &Journal) -> Result<(), Error> {
             let lines = match streams.get(unit) {
                 Some(stream) if !stream.is_finished() => continue,
                 Some(_) => 0,
-                None if first.contains(unit) => args.lines,
+                None if first.contains(unit) => args.lines(),
                 None => NEW_REPLICA_LINES,
             };
             match remote.text(unit.as_str(), &journal_query(args, lines)?).await {
@@ -98,11 +109,15 @@ async fn print_lines(prefix: String, mut body: Incoming) {
     let mut pending = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         pending.extend_from_slice(frame.data_ref().map_or(&[][..], |bytes| bytes));
-        let complete = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
-        let end = if pending.len() - complete > MAX_LINE_BYTES { pending.len() } else { complete };
-        printable_lines(&String::from_utf8_lossy(&pending[..end]))
+        printable_lines(&String::from_utf8_lossy(&take_lines(&mut pending)))
             .lines()
             .for_each(|line| println!("{prefix}{line}"));
-        pending.drain(..end);
     }
+}
+
+/// Removes the complete lines from a buffer, and also an unfinished one that is too long.
+pub fn take_lines(pending: &mut Vec<u8>) -> Vec<u8> {
+    let complete = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+    let end = if pending.len() - complete > MAX_LINE_BYTES { pending.len() } else { complete };
+    pending.drain(..end).collect()
 }

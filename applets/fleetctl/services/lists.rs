@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 
 use http::Method;
-use proa_base::text::printable;
+use proa_base::{text::printable, utc};
 use proa_fleet_model::{
+    images::abbreviate,
     service::{
         network::{Protocol, PublishedPort},
-        status::ServiceStatus,
+        schedule,
+        status::{ServiceStatus, State},
     },
     view::{Style, align, machine_legend},
 };
@@ -60,6 +62,26 @@ pub fn ports(service: &ServiceStatus) -> String {
     service.ports.iter().take(MAX_PORTS).map(text).chain(rest).collect::<Vec<_>>().join(",")
 }
 
+pub fn image(reference: &Option<String>) -> String {
+    abbreviate(reference.as_deref().unwrap_or_default()).to_owned()
+}
+
+/// A service's state, which for a scheduled job has its last and its next run.
+pub fn state(service: &ServiceStatus) -> String {
+    match &service.runs {
+        Some(runs) if service.state == State::Stopped && !service.stopped => {
+            let next = schedule::next(&runs.schedule, utc::now_unix_s()).map(utc::utc).unwrap_or_default();
+            let result = if runs.failure.is_some() { "failed" } else { "succeeded" };
+            let last = runs
+                .started_unix_s
+                .map(|it| format!(", {result} at {:.16}", utc::utc(it)))
+                .unwrap_or_default();
+            format!("scheduled for {next:.16} UTC{last}")
+        }
+        Some(_) | None => service.state.to_string(),
+    }
+}
+
 /// Runs `fleetctl list-services`.
 pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error> {
     let (format, services) = (
@@ -92,19 +114,20 @@ pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error>
             format!("{}/{}", it.ready, it.desired),
             it.version.to_string(),
             it.replicas.iter().map(|replica| u64::from(replica.restarts)).sum::<u64>().to_string(),
-            it.image.clone().unwrap_or_default(),
+            image(&it.image),
             ports(it),
-            format!("{}{}", it.state, reason.unwrap_or_default()),
+            format!("{}{}", state(it), reason.unwrap_or_default()),
         ]
     });
     Ok(0)
 }
 
 /// Runs `fleetctl history`.
-pub async fn history(remote: &Remote, args: &History) -> Result<u8, Error> {
-    let services = statuses(remote, Some(&args.service)).await?;
+pub async fn history(remote: &Remote, selection: &super::Selection, args: &History) -> Result<u8, Error> {
+    let name = super::project::expand(remote, selection, &args.service).await?;
+    let services = statuses(remote, Some(&name)).await?;
     let unknown = || message(format!("service {} does not exist; see fleetctl list-services", args.service));
-    let service = services.iter().find(|it| it.name.as_str() == args.service).ok_or_else(unknown)?;
+    let service = services.iter().find(|it| it.name.as_str() == name).ok_or_else(unknown)?;
     print(
         Format { json: args.json, no_legend: false },
         ["VERSION", "STATE", "CAUSE", "IMAGE"],
@@ -115,7 +138,7 @@ pub async fn history(remote: &Remote, args: &History) -> Result<u8, Error> {
                 _ if service.version == it.version => "current",
                 _ => "",
             };
-            [it.version.to_string(), state.to_owned(), it.cause.clone(), it.image.clone().unwrap_or_default()]
+            [it.version.to_string(), state.to_owned(), it.cause.clone(), image(&it.image)]
         },
     );
     Ok(0)

@@ -1,11 +1,21 @@
 //! The commands that deploy and change services.
 
 pub mod args;
+pub mod build;
+pub mod copy;
 mod down;
+pub mod image;
 pub mod journal;
+pub mod lifecycle;
 pub mod lists;
+pub mod logs;
+pub mod port_forward;
 mod progress;
+pub mod project;
+pub mod ps;
+pub mod run;
 pub mod secrets;
+pub mod stats;
 
 use std::io;
 
@@ -23,6 +33,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Error,
+    args::Command,
     compose::{self, Loaded, Selection},
     machines,
     remote::{self, Remote},
@@ -63,13 +74,15 @@ async fn lacks_services(remote: &Remote) -> bool {
 
 /// Sends a request that changes services, and prints its report.
 async fn change(remote: &Remote, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Report, Error> {
-    let report: Report = request(remote, method, path, body).await?;
+    request(remote, method, path, body).await.inspect(print_report)
+}
+
+fn print_report(report: &Report) {
     for change in report.changes.iter().filter(|change| !change.unit.is_empty()) {
         println!("# {}@.service\n{}", change.service, printable_lines(&change.unit));
     }
     report.warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
     report.changes.iter().for_each(|change| println!("{}: {}", change.service, printable(&change.summary)));
-    Ok(report)
 }
 
 /// The services of a stack, the service of that name, or all.
@@ -83,24 +96,49 @@ fn is_unit_file(argument: &str) -> bool {
     suffix == "container" || proa_fleet_model::unit_name::UnitType::from_suffix(suffix).is_some()
 }
 
-fn load(args: &Up) -> Result<Loaded, Vec<Error>> {
-    let files = [&args.file[..], &args.files].concat();
-    if let Some(file) = files.iter().find(|file| is_unit_file(file)) {
-        if files.len() > 1
-            || args.project_name.is_some()
-            || !args.profile.is_empty()
-            || !args.env_file.is_empty()
+/// Whether an argument of `up` is a service. A directory of that name counts only if it has a Compose file.
+fn is_service_word(word: &str) -> bool {
+    let has = |file| std::path::Path::new(word).join(file).exists();
+    let is_project = proa_compose::FILE_NAMES.into_iter().any(has);
+    let is_file = std::path::Path::new(word).is_file()
+        || [".yaml", ".yml"].iter().any(|it| word.to_lowercase().ends_with(it));
+    word.parse::<Name>().is_ok() && !is_unit_file(word) && !is_file && !is_project
+}
+
+fn load(outer: &Selection, args: &Up) -> Result<Loaded, Vec<Error>> {
+    let (words, files): (Vec<String>, Vec<String>) =
+        args.files.iter().cloned().partition(|it| is_service_word(it));
+    let selection =
+        outer.with([args.file.clone(), files].concat(), &args.project_name, &args.profile, &args.env_file);
+    if let Some(file) = selection.files.iter().find(|file| is_unit_file(file)) {
+        if selection.files.len() > 1
+            || !words.is_empty()
+            || !(Selection { files: Vec::new(), ..selection.clone() }).is_default()
         {
             return Err(vec![message(format!(
                 "{file} cannot be combined with other files or Compose options"
             ))]);
         }
-        return Ok(Loaded { stack: load_unit(file).map_err(|error| vec![error])?, inactive: Vec::new() });
+        return Ok(Loaded {
+            stack: load_unit(file).map_err(|error| vec![error])?,
+            inactive: Vec::new(),
+            builds: Default::default(),
+        });
     }
-    let (project, profiles, env_files) =
-        (args.project_name.clone(), args.profile.clone(), args.env_file.clone());
-    compose::stack(&Selection { files, project, profiles, env_files })
-        .map_err(|text| text.lines().map(message).collect())
+    let mut loaded = load_project(&selection, &words)?;
+    if !words.is_empty() {
+        let named = loaded.services(&words).map_err(|it| vec![message(it)])?;
+        loaded.retain(&if args.no_deps {
+            named.into_iter().collect()
+        } else {
+            loaded.with_dependencies(named)
+        });
+    }
+    Ok(loaded)
+}
+
+fn load_project(selection: &Selection, named: &[String]) -> Result<Loaded, Vec<Error>> {
+    compose::stack(selection, named).map_err(|text| text.lines().map(message).collect())
 }
 
 fn load_unit(path: &str) -> Result<Stack, Error> {
@@ -117,14 +155,18 @@ fn load_unit(path: &str) -> Result<Stack, Error> {
 }
 
 /// Runs `fleetctl up`.
-pub async fn up(remote: &Remote, args: &Up) -> Result<u8, Vec<Error>> {
-    let Loaded { stack, inactive } = load(args)?;
+pub async fn up(remote: &Remote, outer: &Selection, args: &Up) -> Result<u8, Vec<Error>> {
+    let mut loaded = load(outer, args)?;
+    let wishes =
+        build::Wishes { optional: args.build, pull: args.pull, dry_run: args.dry_run, ..Default::default() };
+    build::resolve(remote, &mut loaded, wishes).await.map_err(|error| vec![error])?;
+    let Loaded { stack, inactive, .. } = loaded;
     let Up { dry_run, pull, force_recreate, remove_orphans, new_volumes, .. } = *args;
     let options = Options { dry_run, pull, force_recreate, remove_orphans, new_volumes, inactive };
     deploy(remote, &Submission { stack, options }, args).await.map_err(|error| vec![error])
 }
 
-async fn deploy(remote: &Remote, submission: &Submission, args: &Up) -> Result<u8, Error> {
+async fn submit(remote: &Remote, submission: &Submission) -> Result<Report, Error> {
     let name = &submission.stack.name;
     submit::validate(&submission.stack).map_err(|error| message(error.message))?;
     let body = serde_json::to_vec(submission).expect("a submission has only string keys");
@@ -134,22 +176,65 @@ async fn deploy(remote: &Remote, submission: &Submission, args: &Up) -> Result<u
             MAX_SUBMISSION_BYTES >> 20
         )));
     }
-    let report = change(remote, Method::PUT, &format!("stacks/{name}"), Some(body)).await.map_err(
-        |error| match error.to_string().contains("unknown variant `stateful`") {
-            true => message(
-                "this fleetd does not support stateful services; update its machine, or use another endpoint",
-            ),
-            false => error,
-        },
-    )?;
-    if args.dry_run || args.no_block {
+    request(remote, Method::PUT, &format!("stacks/{name}"), Some(body)).await.map_err(|error| {
+        let features = [("stateful", "stateful services"), ("triggered", "scheduled jobs and fleetctl run")];
+        match features
+            .iter()
+            .find(|(variant, _)| error.to_string().contains(&format!("unknown variant `{variant}`")))
+        {
+            Some((_, feature)) => message(format!(
+                "this fleetd does not support {feature}; update its machine, or use another endpoint"
+            )),
+            None => error,
+        }
+    })
+}
+
+async fn deploy(remote: &Remote, submission: &Submission, args: &Up) -> Result<u8, Error> {
+    let report = submit(remote, submission).await?;
+    print_report(&report);
+    if args.dry_run || ((args.no_block || args.detach) && !args.wait) {
         return Ok(0);
     }
-    progress::wait(remote, Some(name.as_str()), &report, args.timeout).await
+    progress::wait(remote, Some(submission.stack.name.as_str()), &report, args.timeout).await
+}
+
+/// Runs a command that is meant for units, if its arguments are services. Returns its status then.
+pub async fn intercept(
+    remote: &Remote,
+    selection: &Selection,
+    command: &Command,
+) -> Result<Option<u8>, Error> {
+    let (verb, words, no_block) = match command {
+        Command::Start(args) => ("start", &args.units, args.no_block),
+        Command::Stop(args) => ("stop", &args.units, args.no_block),
+        Command::Restart(args) => ("restart", &args.units, args.no_block),
+        Command::Status(args) if !args.units.is_empty() => ("status", &args.units, false),
+        _ => return Ok(None),
+    };
+    // A local unit file takes precedence too.
+    if verb == "start" && words.iter().any(|it| std::path::Path::new(&format!("{it}.service")).is_file()) {
+        return Ok(None);
+    }
+    let Some(services) = lifecycle::targets(remote, selection, words).await? else { return Ok(None) };
+    if verb != "status" {
+        return lifecycle::run(remote, verb, services, no_block).await.map(Some);
+    }
+    let units = Vec::from_iter(services.iter().flat_map(|it| &it.replicas).map(|it| it.unit.to_string()));
+    services
+        .iter()
+        .filter(|it| it.replicas.is_empty())
+        .for_each(|it| println!("{}: {}", it.name, lists::state(it)));
+    // systemctl's status for a unit that is not active.
+    if units.is_empty() {
+        Ok(Some(3))
+    } else {
+        super::show::status(remote, &super::args::Status { units }).await.map(Some)
+    }
 }
 
 /// Runs `fleetctl scale`.
-pub async fn scale(remote: &Remote, args: &Scale) -> Result<u8, Error> {
+pub async fn scale(remote: &Remote, selection: &Selection, args: &Scale) -> Result<u8, Error> {
     let usage = "expected SERVICE=COUNT, such as shop-web=3";
     let parse = |word: &String| {
         let pair = word
@@ -157,7 +242,10 @@ pub async fn scale(remote: &Remote, args: &Scale) -> Result<u8, Error> {
             .and_then(|(name, count)| name.parse::<Name>().ok().zip(count.parse::<u32>().ok()));
         pair.ok_or_else(|| message(format!("invalid argument {word:?}: {usage}")))
     };
-    let counts = args.counts.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let mut counts = Vec::new();
+    for (name, count) in args.counts.iter().map(parse).collect::<Result<Vec<_>, _>>()? {
+        counts.push((project::expand(remote, selection, name.as_str()).await?, count));
+    }
     let mut report = Report::default();
     for (name, count) in &counts {
         let path = format!("services/{name}/scale?replicas={count}");
@@ -174,17 +262,19 @@ pub async fn scale(remote: &Remote, args: &Scale) -> Result<u8, Error> {
 }
 
 /// Runs `fleetctl rollback`.
-pub async fn rollback(remote: &Remote, args: &Rollback) -> Result<u8, Error> {
+pub async fn rollback(remote: &Remote, selection: &Selection, args: &Rollback) -> Result<u8, Error> {
+    let service = project::expand(remote, selection, &args.service).await?;
     let query = args.to.map(|version| format!("?to={version}")).unwrap_or_default();
-    let path = format!("services/{}/rollback{query}", encode(&args.service));
+    let path = format!("services/{}/rollback{query}", encode(&service));
     let report = change(remote, Method::POST, &path, None).await?;
-    if args.no_block { Ok(0) } else { progress::wait(remote, Some(&args.service), &report, None).await }
+    if args.no_block { Ok(0) } else { progress::wait(remote, Some(&service), &report, None).await }
 }
 
 /// Runs `fleetctl replace`.
-pub async fn replace(remote: &Remote, args: &Replace) -> Result<u8, Error> {
+pub async fn replace(remote: &Remote, selection: &Selection, args: &Replace) -> Result<u8, Error> {
+    let replica = project::expand(remote, selection, &args.replica).await?;
     let report =
-        change(remote, Method::POST, &format!("services/{}/replace", encode(&args.replica)), None).await?;
+        change(remote, Method::POST, &format!("services/{}/replace", encode(&replica)), None).await?;
     match report.changes.first().filter(|_| !args.no_block) {
         Some(change) => progress::wait(remote, Some(change.service.as_str()), &report, None).await,
         None => Ok(0),
@@ -224,7 +314,7 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::os::unix::net::UnixListener;
 
-    use proa_fleet_daemon::client::Endpoint;
+    use proa_fleet_client::client::Endpoint;
 
     use super::*;
 

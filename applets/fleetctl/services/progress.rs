@@ -8,6 +8,7 @@ use std::{
 use http_body_util::BodyExt;
 use proa_base::text::{printable, printable_lines};
 use proa_fleet_model::service::{
+    lifecycle::RUN_NOW,
     records::{Failure, Phase, Waiting},
     status::{ServiceStatus, State, data_warning},
     submit::{Change, Report},
@@ -45,7 +46,11 @@ pub async fn wait(
                 services.retain(|service| report.changes.iter().any(|change| change.service == service.name));
                 services.iter().for_each(|service| print_changes(service, &mut printed));
                 let is_moving = |it: &ServiceStatus| {
+                    let is_awaited = |change: &Change| change.service == it.name && change.summary == RUN_NOW;
+                    let is_running =
+                        it.state == State::Running && it.runs.as_ref().is_some_and(|it| it.is_active);
                     matches!(it.state, State::Updating | State::RollingBack | State::Removing)
+                        || (is_running && report.changes.iter().any(is_awaited))
                 };
                 let is_stuck = |it: &ServiceStatus| matches!(it.state, State::Waiting | State::Degraded);
                 if services.iter().any(is_moving) {
@@ -66,7 +71,7 @@ pub async fn wait(
     let mut has_failed = false;
     for change in &report.changes {
         let service = services.iter().find(|service| service.name == change.service);
-        if let Some(failure) = service.and_then(|service| service.failure.as_ref()) {
+        if let Some(failure) = service.and_then(|it| it.failure.as_ref().or(failed_run(change, it))) {
             print_log(remote, failure).await;
         }
         service
@@ -110,6 +115,11 @@ fn print_changes(service: &ServiceStatus, printed: &mut BTreeMap<String, String>
     }
 }
 
+/// The failure of the run that `change` has started.
+fn failed_run<'a>(change: &Change, service: &'a ServiceStatus) -> Option<&'a Failure> {
+    service.runs.as_ref().filter(|it| change.summary == RUN_NOW && !it.is_active)?.failure.as_ref()
+}
+
 fn verdict(change: &Change, service: Option<&ServiceStatus>) -> Result<String, String> {
     let Some(service) = service else {
         return if change.versions.is_empty() {
@@ -134,9 +144,15 @@ fn verdict(change: &Change, service: Option<&ServiceStatus>) -> Result<String, S
             data.unwrap_or_default()
         ));
     }
+    if let Some(failure) = failed_run(change, service) {
+        return Err(format!("the run has failed: {}", failure.reason));
+    }
     match state {
         State::Running | State::Completed | State::Stopped if !change.versions.contains(version) => {
             Err(format!("another command has changed it to version {version}"))
+        }
+        State::Running | State::Stopped if service.runs.is_some() => {
+            Ok(format!("{}, version {version}", lists::state(service)))
         }
         State::Running | State::Completed | State::Stopped => {
             let ports =
@@ -154,7 +170,7 @@ fn verdict(change: &Change, service: Option<&ServiceStatus>) -> Result<String, S
     }
 }
 
-async fn print_log(remote: &Remote, failure: &Failure) {
+pub async fn print_log(remote: &Remote, failure: &Failure) {
     let Some((unit, _)) = &failure.replica else { return };
     let read = async {
         let response = remote.text(unit.as_str(), &format!("journal?lines={LOG_LINES}&output=cat")).await?;

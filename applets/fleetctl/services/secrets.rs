@@ -107,6 +107,15 @@ pub async fn run(remote: &Remote, args: &Secret) -> Result<u8, Error> {
             });
         }
         Command::Remove(Remove { name }) => {
+            let owners = [
+                (proa_admin_model::alerts::SECRET, "alert"),
+                (proa_fleet_model::service::backup::TARGET_SECRET, "backup target"),
+            ];
+            if let Some((_, command)) = owners.iter().find(|(secret, _)| name.as_str() == *secret) {
+                return Err(message(format!(
+                    "the cluster uses the secret {name}; run proactl {command} remove"
+                )));
+            }
             change(remote, Method::DELETE, &format!("secrets/{name}"), None).await?;
             println!("Removed secret {name}");
         }

@@ -1,13 +1,12 @@
 //! `--tunnel`: reaches fleetd through sockets that `ssh` forwards.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{BufRead, BufReader, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use proa_fleet_daemon::client::Endpoint;
+use proa_fleet_client::client::Endpoint;
 
 use super::client::{Client, Host, not_started};
 use crate::fleetctl::args::Fleetctl;
@@ -25,7 +24,10 @@ const FLAGS: [&str; 5] =
 pub struct Tunnel {
     ssh: Child,
     /// The local sockets. They are unlinked and used through `/proc/self/fd`, so no file is left behind.
-    sockets: Vec<File>,
+    #[cfg(target_os = "linux")]
+    sockets: Vec<fs::File>,
+    /// Other systems can reach a socket only by its name, so their directory stays until the end.
+    directory: std::path::PathBuf,
 }
 
 impl Tunnel {
@@ -42,7 +44,9 @@ impl Tunnel {
         let created = DirBuilder::new().mode(0o700).create(&directory);
         created.map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let tunnel = Self::connect(&client, host, endpoints, &directory);
-        let _ = fs::remove_dir_all(&directory);
+        if cfg!(target_os = "linux") || tunnel.is_err() {
+            let _ = fs::remove_dir_all(&directory);
+        }
         tunnel.map(Some).map_err(|error| format!("cannot open an SSH tunnel to {}: {error}", host.name))
     }
 
@@ -59,7 +63,12 @@ impl Tunnel {
         }
         let mut command = client.command(host, &flags);
         command.arg(format!("echo {READY}; exec cat")).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut tunnel = Self { ssh: command.spawn().map_err(not_started)?, sockets: Vec::new() };
+        let mut tunnel = Self {
+            ssh: command.spawn().map_err(not_started)?,
+            directory: directory.to_owned(),
+            #[cfg(target_os = "linux")]
+            sockets: Vec::new(),
+        };
         let output = tunnel.ssh.stdout.as_mut().expect("it is piped").take(MAX_GREETING_BYTES);
         let mut lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
         if !lines.any(|line| line.ends_with(READY.as_bytes())) {
@@ -68,12 +77,26 @@ impl Tunnel {
             );
         }
         for (index, endpoint) in endpoints.iter_mut().enumerate() {
-            let socket = File::options().read(true).custom_flags(libc::O_PATH).open(path(index));
-            let socket = socket.map_err(|error| format!("ssh did not forward {endpoint}: {error}"))?;
-            *endpoint = endpoint.clone().through(format!("/proc/self/fd/{}", socket.as_raw_fd()).into());
-            tunnel.sockets.push(socket);
+            let socket = tunnel
+                .hold(&path(index))
+                .map_err(|error| format!("ssh did not forward {endpoint}: {error}"))?;
+            *endpoint = endpoint.clone().through(socket);
         }
         Ok(tunnel)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn hold(&mut self, socket: &Path) -> std::io::Result<std::path::PathBuf> {
+        use std::os::{fd::AsRawFd, unix::fs::OpenOptionsExt};
+        let socket = fs::File::options().read(true).custom_flags(libc::O_PATH).open(socket)?;
+        let path = format!("/proc/self/fd/{}", socket.as_raw_fd());
+        self.sockets.push(socket);
+        Ok(path.into())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn hold(&mut self, socket: &Path) -> std::io::Result<std::path::PathBuf> {
+        socket.canonicalize()
     }
 }
 
@@ -82,5 +105,6 @@ impl Drop for Tunnel {
         // It may have exited already.
         let _ = self.ssh.kill();
         let _ = self.ssh.wait();
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }

@@ -10,7 +10,7 @@ use http::Method;
 use proa_admin_model::keys::{Request, Step, bootstrap_key};
 use proa_admin_model::status::{Report, reachable};
 use proa_admin_model::{context::Context, inventory::Machine, route::Route};
-use proa_fleet_daemon::{OWN_CLIENT, client};
+use proa_fleet_client::{OWN_CLIENT, client};
 use proa_fleet_model::api::{self, MachinePage, Unit, UnitStatePage};
 use proa_fleet_model::unit_file::UnitFile;
 use proa_key::ClusterKey;
@@ -189,6 +189,13 @@ pub async fn disable(cluster: &Cluster, consent: Consent) -> Result<bool> {
         return Err("secrets and services are encrypted with the key; remove them first with fleetctl down and fleetctl secret remove".into());
     }
     let mut reports = observe::all(cluster).await?;
+    if let Some((machine, _)) = reachable(&reports).find(|(_, status)| status.encryption.is_encrypted) {
+        return Err(format!(
+            "the disk of {} is encrypted, and needs the cluster key for recovery",
+            machine.name
+        )
+        .into());
+    }
     // The machines that an interrupted run has finished no longer respond.
     if reachable(&reports).any(|(_, status)| !status.is_open) {
         reports = all_running(cluster).await?;

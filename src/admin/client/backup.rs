@@ -4,10 +4,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use proa_admin_model::backup::{Archive, Backup, FORMAT, MANIFEST, Manifest};
+use proa_admin_model::images::Listed;
 use proa_admin_model::inventory::{Machine, replicas};
 use proa_admin_model::route::Route;
 use proa_admin_model::status::{Report, reachable};
 use proa_base::percent::component;
+use proa_fleet_model::images::Chain;
 
 use crate::volumes::export::{Consistency, Export};
 use crate::{About, Cluster, Error, Result, observe, say, wire};
@@ -70,7 +72,8 @@ pub async fn save(
         Some(directory.download(cluster.on(&machine), Route::ReadBackup, &backup.name, "store.db").await?);
     directory.manifest.created_unix_s = Some(backup.created_unix_s);
     directory.manifest.key = backup.key;
-    let Some(export) = export else { return directory.finish() };
+    let images = directory.download_images(cluster.on(&machine)).await;
+    let Some(export) = export else { return directory.finish().and(images) };
     let omitted = export.run(cluster, &mut directory).await;
     omitted
         .iter()
@@ -82,7 +85,7 @@ pub async fn save(
         .filter(|(it, _)| !it.users.is_empty() && (!it.per_machine || (it.available && it.stack.is_some())))
         .count()
     {
-        0 => Ok(()),
+        0 => images,
         count => Err(format!("the backup can be restored, but lacks {count} of the volumes in use").into()),
     }
 }
@@ -120,6 +123,36 @@ impl Directory {
         Ok(Archive { sha256: wire::save(body, &self.path.join(file), 0o600).await?, file: file.to_owned() })
     }
 
+    /// Saves the images in use. One that is lost does not keep the others out.
+    async fn download_images(&mut self, peer: crate::Peer<'_>) -> Result {
+        let listed = match peer.get::<Vec<Listed>>(Route::Images, "").await {
+            // An earlier release.
+            Err(error) if error.status == 404 => return Ok(()),
+            result => result?,
+        };
+        let mut result = Ok(());
+        for image in listed.iter().filter(|it| it.is_needed()) {
+            let download = async {
+                for digest in peer.call::<Chain>(Route::KeepImage, image.id.as_str(), &()).await?.blobs() {
+                    if self.manifest.images.iter().all(|it| it.sha256 != digest.as_str()) {
+                        let archive = self
+                            .download(peer, Route::ReadBlob, digest.as_str(), &format!("image-{digest}"))
+                            .await?;
+                        if archive.sha256 != digest.as_str() {
+                            return Err(Error::from(format!("the blob {digest:.12} is damaged")));
+                        }
+                        self.manifest.images.push(archive);
+                    }
+                }
+                Ok(())
+            };
+            result = result.and(
+                download.await.about(format!("the backup can be restored, but lacks image {:.12}", image.id)),
+            );
+        }
+        result
+    }
+
     /// Removes the exports after the first `count`.
     pub fn discard_volumes_after(&mut self, count: usize) {
         let archives = self.manifest.volumes.drain(count..).filter_map(|it| it.archive);
@@ -149,8 +182,12 @@ impl Directory {
                 format!("{} has format {}, expected {FORMAT}", file.display(), manifest.format).into()
             );
         }
-        for archive in
-            manifest.volumes.iter_mut().filter_map(|it| it.archive.as_mut()).chain(&mut manifest.store)
+        for archive in manifest
+            .volumes
+            .iter_mut()
+            .filter_map(|it| it.archive.as_mut())
+            .chain(&mut manifest.store)
+            .chain(&mut manifest.images)
         {
             archive.file = path.join(&archive.file).display().to_string();
             if wire::digest(archive.file.as_ref())? != archive.sha256 {

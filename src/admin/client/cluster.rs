@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use proa_admin_model::route::{Route, TARGET_HEADER};
 use proa_admin_model::status::{Hello, Status};
 use proa_admin_model::{context::Context, inventory::Machine, task::Task, view::View};
-use proa_fleet_daemon::OWN_CLIENT;
+use proa_fleet_client::OWN_CLIENT;
 use proa_fleet_model::exec::Frame;
 use proa_net::tls::{ClientTls, Pass};
 use serde::{Serialize, de::DeserializeOwned};
@@ -87,6 +87,11 @@ impl Cluster {
             }
         }
         if responses.is_empty() {
+            if !errors.is_empty()
+                && let Some(locked) = crate::unlock::find_locked(&context.endpoints).await
+            {
+                return Err(locked);
+            }
             let timed_out =
                 Error::new(UNREACHABLE, format!("no response from {}", context.endpoints.join(", ")));
             return Err(errors.into_iter().min_by_key(|error| error.status).unwrap_or(timed_out));

@@ -158,8 +158,11 @@ impl Init {
     /// Creates `output` in `work`. The tools get only fixed file names, since they give special meanings to others.
     fn build(&self, image: &Path, format: Format, work: &Path) -> Result {
         std::os::unix::fs::symlink(fs::canonicalize(image)?, work.join("input"))?;
-        // The installer reads its parameters before any user data.
-        let installer = self.parameters.iter().filter(|parameter| parameter.starts_with("proa.install-"));
+        // The installer reads its parameters before any user data. Those for encryption save a reboot there.
+        let is_early = |parameter: &&String| {
+            ["proa.install-", "proa.encrypt", "proa.tang"].iter().any(|it| parameter.starts_with(it))
+        };
+        let installer = self.parameters.iter().filter(is_early);
         fs::write(
             work.join("cmdline.txt"),
             installer.map(|parameter| format!("{parameter}\n")).collect::<String>(),

@@ -3,8 +3,10 @@
 //! A procedure prints its plan, asks for consent, and reports progress on standard output. It derives its next
 //! step from the machines' state, so running it again resumes it.
 
+pub mod alerts;
 pub mod auth;
 pub mod backup;
+pub mod build_context;
 mod cluster;
 pub mod config;
 mod consent;
@@ -17,10 +19,12 @@ pub mod observe;
 pub mod power;
 pub mod recovery;
 pub mod restic;
+mod restore_images;
 mod restore_volumes;
 pub mod rotation;
 mod snapshot;
 pub mod support;
+pub mod unlock;
 pub mod updates;
 pub mod volumes;
 pub mod wire;

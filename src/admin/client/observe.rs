@@ -1,15 +1,18 @@
 //! Collects the state of many machines.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use futures_util::{StreamExt, stream};
 use proa_admin_model::status::{Checks, Report, reachable};
 use proa_admin_model::{
     context::Context, doctor::Observation, inventory::Machine, logs::AuditEntry, route::Route,
 };
 use proa_net::web::ask::{Place, ask};
+use tokio::time::timeout;
 
-use crate::{Cluster, Result, identity, now_unix_ms};
+use crate::{Cluster, Result, identity, now_unix_ms, unlock};
 
 /// Concurrent requests. An endpoint allows each user 256 connections.
 pub const CONCURRENCY: usize = 64;
@@ -29,15 +32,35 @@ pub async fn gather<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
 }
 
 async fn report(cluster: &Cluster, machine: Machine) -> Report {
+    /// The time after which a machine may be locked instead of busy. Both are then checked at once.
+    const PROBE_DELAY: Duration = Duration::from_secs(2);
     let sent_ms = now_unix_ms().cast_signed();
-    match cluster.on(&machine).status().await {
-        Ok(status) => {
-            let time_ms = status.time_unix_ms.cast_signed();
-            let clock_offset_ms = (time_ms - now_unix_ms().cast_signed(), time_ms - sent_ms);
-            Report { machine, status: Some(status), error: None, clock_offset_ms }
+    let (error, locked) = {
+        let (status, probe) = (cluster.on(&machine).status(), Box::pin(unlock::probe(cluster, &machine)));
+        let mut status = Box::pin(status);
+        let (result, probe) = match timeout(PROBE_DELAY, &mut status).await {
+            Ok(result) => (result, Either::Left(probe)),
+            Err(_) => match select(status, probe).await {
+                Either::Left((result, probe)) => (result, Either::Left(probe)),
+                Either::Right((locked, status)) => (status.await, Either::Right(std::future::ready(locked))),
+            },
+        };
+        match result {
+            Ok(status) => {
+                let time_ms = status.time_unix_ms.cast_signed();
+                let clock_offset_ms = (time_ms - now_unix_ms().cast_signed(), time_ms - sent_ms);
+                return Report {
+                    machine: machine.clone(),
+                    status: Some(status),
+                    clock_offset_ms,
+                    ..Report::default()
+                };
+            }
+            Err(error) => (error, probe.await),
         }
-        Err(error) => Report { machine, error: Some(error.message), ..Report::default() },
-    }
+    };
+    let error = locked.as_ref().map_or(error.message, |it| it.describe(&machine.name));
+    Report { machine, error: Some(error), locked, ..Report::default() }
 }
 
 /// The status of some machines.
@@ -54,11 +77,12 @@ pub async fn all(cluster: &Cluster) -> Result<Vec<Report>> {
 }
 
 /// The machines that responded.
-pub(crate) fn alive(reports: &[Report]) -> Vec<Machine> {
+pub fn alive(reports: &[Report]) -> Vec<Machine> {
     reachable(reports).map(|(machine, _)| machine.clone()).collect()
 }
 
-pub(crate) async fn checks(cluster: &Cluster, machines: Vec<Machine>) -> BTreeMap<String, Checks> {
+/// The results of the probes on the machines that respond.
+pub async fn checks(cluster: &Cluster, machines: Vec<Machine>) -> BTreeMap<String, Checks> {
     let results = gather(machines.iter().map(|it| cluster.on(it).get(Route::Checks, "")).collect()).await;
     machines
         .into_iter()
@@ -87,12 +111,19 @@ pub async fn everything(cluster: &Cluster) -> Result<Observation> {
         None => (None, None),
     };
     let checks = checks(cluster, alive(&machines)).await;
+    // An earlier release has no images.
+    let images = if view.is_some() {
+        cluster.any().get(Route::Images, "").await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     let identity_expiry_unix_s = cluster.identity().and_then(identity::expiry);
     Ok(Observation {
         machines,
         checks,
         view,
         backups,
+        images,
         identity_expiry_unix_s,
         now_unix_s: now_unix_ms() / 1000,
     })

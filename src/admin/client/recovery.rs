@@ -217,6 +217,7 @@ async fn collect(
         all.created_unix_s = all.created_unix_s.or(manifest.created_unix_s);
         all.volumes.retain(|old| manifest.volumes.iter().all(|new| new.volume.id != old.volume.id));
         all.volumes.extend(manifest.volumes);
+        all.images.extend(manifest.images);
         (all.store, all.key) = (all.store.or(manifest.store), all.key.or(manifest.key));
     }
     Ok(all)
@@ -238,7 +239,8 @@ pub async fn restore(
         Temporary(std::env::temp_dir().join(format!("proa-{}.db", random_id()?))),
     );
     let manifest = collect(cluster, &reports, sources, &download.0).await?;
-    let restore = Restore { manifest, key, wrapping_keys: WrappingKeys::new(), notes: Vec::new() };
+    let restore =
+        Restore { manifest, key, wrapping_keys: WrappingKeys::new(), notes: Vec::new(), images: None };
     replace_store(cluster, reports, restore, consent, async || Ok(())).await
 }
 
@@ -250,17 +252,19 @@ pub(crate) struct Restore {
     pub wrapping_keys: WrappingKeys,
     /// Further lines of the plan.
     pub notes: Vec<String>,
+    /// The snapshot at the target that has the images, in place of those in the manifest.
+    pub images: Option<proa_admin_model::restic::api::Origin>,
 }
 
 /// Restores a snapshot and its volumes. `then` runs on the new store, while scheduled backups still pause.
 pub(crate) async fn replace_store(
     cluster: &Cluster,
     reports: Vec<Report>,
-    Restore { manifest, key, wrapping_keys, notes }: Restore,
+    Restore { manifest, key, wrapping_keys, notes, images }: Restore,
     consent: Consent,
     then: impl AsyncFn() -> Result,
 ) -> Result {
-    let Manifest { store, key: needed, volumes: exports, created_unix_s, .. } = manifest;
+    let Manifest { store, key: needed, volumes: exports, created_unix_s, images: blobs, .. } = manifest;
     let snapshot =
         store.ok_or("no snapshot was specified; to restore only volumes, use proactl volume import")?;
     let contents = crate::snapshot::inspect(&snapshot.file).about(&snapshot.file)?;
@@ -323,6 +327,7 @@ pub(crate) async fn replace_store(
             .upload::<String>(Route::StageSnapshot, "", wire::open(snapshot.file.as_ref()).await?.0)
             .await?;
     }
+    crate::restore_images::run(cluster.on(&recovery.seed), &blobs, images).await?;
     data.import_global().await?;
     let mut failures = 0;
     let settle = async || {

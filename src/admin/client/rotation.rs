@@ -47,6 +47,10 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
     plan.extend(unreachable(&reports).map(|it| {
         format!("{} is unreachable and will be locked out. When it is back, run: proactl key readmit --key-file {} {}", it.name, path.display(), it.address)
     }));
+    if unreachable(&reports).next().is_some() && reachable(&reports).any(|(_, it)| it.encryption.is_encrypted)
+    {
+        plan.push("Keep the old key file until then: the encrypted disk of such a machine does not accept the new key.".into());
+    }
     if consent.approves(&cluster.context, &plan)? {
         file.save()?;
         run(cluster, &machines, &file.key).await.map_err(|error| error.hint(RESUME))?;
@@ -116,6 +120,10 @@ pub async fn readmit(
     if cluster.any().status().await?.keys.first() != Some(&key.cluster()) {
         return Err(format!("{} does not contain the cluster's current key", path.display()).into());
     }
+    if uses_only(cluster, &endpoint, &key).await {
+        say("The machine already has the current key.");
+        return Ok(());
+    }
     let old =
         old.map(Path::to_owned).or(cluster.identity().map(identity::previous)).filter(|old| old.exists());
     let old = old.ok_or("the identity from before the rotation is missing; pass --old-identity FILE")?;
@@ -130,11 +138,21 @@ pub async fn readmit(
         machine.first_id().map_or("", String::as_str)
     );
     if consent.approves(&cluster.context, &[plan])? {
-        machine
-            .any()
-            .call::<()>(Route::Key, "", &Request { step: Step::Finish, key: Some(key.reveal()) })
-            .await?;
+        let request = Request { step: Step::Finish, key: Some(key.reveal()) };
+        // The change closes the old identity's connection, which can happen before the response.
+        if let Err(error) = machine.any().call::<()>(Route::Key, "", &request).await
+            && !uses_only(cluster, &endpoint, &key).await
+        {
+            return Err(error);
+        }
         say("The machine has the current key and rejoins the cluster.");
     }
     Ok(())
+}
+
+/// Whether the machine at `endpoint` accepts the caller's current identity, and has no other key than `key`.
+async fn uses_only(cluster: &Cluster, endpoint: &str, key: &ClusterKey) -> bool {
+    let context = Context { endpoints: vec![endpoint.to_owned()], ..cluster.context.clone() };
+    let Ok(machine) = Cluster::connect(context).await else { return false };
+    machine.any().status().await.is_ok_and(|status| status.keys == [key.cluster()])
 }

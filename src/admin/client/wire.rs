@@ -10,7 +10,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Bytes, Frame, Incoming};
 use proa_etcd_api::url::{self, Address, Url};
-pub use proa_fleet_daemon::http::{Body, full};
+pub use proa_fleet_client::http::{Body, full};
 use proa_fleet_model::api::ApiError;
 use proa_net::tls::ClientTls;
 use proa_net::web::{Line, Proxies};
@@ -77,7 +77,7 @@ pub async fn accept(response: Response<Incoming>) -> Result<Response<Incoming>> 
 
 /// A response with JSON.
 pub fn json(value: &impl serde::Serialize) -> Response<Body> {
-    proa_fleet_daemon::http::json(StatusCode::OK, value)
+    proa_fleet_client::http::json(StatusCode::OK, value)
 }
 
 /// A response with a media type.
@@ -90,7 +90,7 @@ pub fn content(media_type: &'static str, body: impl Into<Bytes>) -> Response<Bod
 /// The response for an error, in the format of fleet's API.
 pub fn refusal(error: Error) -> Response<Body> {
     let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    proa_fleet_daemon::http::json(status, &ApiError::new(error.status, error.message).body())
+    proa_fleet_client::http::json(status, &ApiError::new(error.status, error.message).body())
 }
 
 /// A whole body.

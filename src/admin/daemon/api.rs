@@ -18,8 +18,8 @@ use serde::de::DeserializeOwned;
 use crate::daemon::Daemon;
 use crate::system::{lock, machine_id};
 use crate::{
-    backups, checks, config, exec, inventory, keys, metrics, recovery, restic, retire, status, updates, view,
-    volumes,
+    alerts, backups, checks, config, encryption, exec, images, inventory, keys, metrics, recovery, restic,
+    retire, status, updates, view, volumes,
 };
 
 pub async fn respond(daemon: Arc<Daemon>, request: Request<Incoming>) -> Response<Body> {
@@ -58,7 +58,8 @@ async fn authorize(daemon: Arc<Daemon>, request: Request<Incoming>) -> Result<Re
         return forward(&daemon, &endpoint, &user, request).await;
     }
     // An exec session writes its own entry, once it knows the program.
-    if definition.access != Access::Operator || matches!(definition.route, Route::Exec | Route::VolumeMessage)
+    if definition.access != Access::Operator
+        || matches!(definition.route, Route::Exec | Route::VolumeMessage | Route::ShareAlerts)
     {
         return dispatch(&daemon, definition.route, &user, &mut object, request).await;
     }
@@ -74,7 +75,7 @@ async fn authorize(daemon: Arc<Daemon>, request: Request<Incoming>) -> Result<Re
     change.await?
 }
 
-async fn forward(
+pub async fn forward(
     daemon: &Daemon,
     address: &str,
     user: &Principal,
@@ -140,6 +141,9 @@ async fn dispatch(
             *object = format!("{:?}", request.step).to_lowercase();
             json(&keys::change(daemon, request).await?)
         }
+        Route::Locked => json(&encryption::relay(daemon, object, &Default::default()).await?),
+        Route::Unlock => json(&encryption::relay(daemon, object, &parse(request).await?).await?),
+        Route::RecoveryKeys => json(&encryption::recovery_keys(daemon, object)?),
         Route::CreateBackup => json(&backups::create(daemon, model::backup::Trigger::Request).await?),
         Route::ReadBackup => file(&backups::find(daemon, object)?).await?,
         Route::BackupStatus => {
@@ -178,6 +182,19 @@ async fn dispatch(
             json(&Vec::from_iter(volumes::execute(trash::list).await?.into_iter().map(|it| it.public())))
         }
         Route::PurgeTrash => json(&volumes::execute(move || trash::purge(&rest)).await?),
+        Route::Images => json(&images::list(daemon).await?),
+        Route::ReuseBuild => json(&images::reuse(daemon, &rest.parse()?).await?),
+        Route::Build | Route::LoadImage => images::job::start(daemon, user, &rest, request).await?,
+        Route::RemoveImage => json(&images::remove_name(daemon, &rest).await?),
+        Route::Builder => json(&images::job::check_space()?),
+        Route::FetchImage => json(&images::transfer::fetch_to_run(daemon, &rest.parse()?).await?),
+        Route::KeepImage => json(&images::keep(daemon, &rest.parse()?).await?),
+        Route::ExportImage => json(&images::transfer::export(rest.parse()?).await?),
+        Route::ReadBlob => images::transfer::serve(rest.parse()?).await?,
+        Route::WriteBlob => json(&images::transfer::receive(request.into_body(), &rest.parse()?).await?),
+        Route::Alerts => json(&alerts::state()),
+        Route::TestAlert => json(&alerts::test(daemon).await?),
+        Route::ShareAlerts => json(&alerts::share(parse(request).await?).await),
         Route::RemoveMember => json(&retire::remove_member(daemon, object).await?),
         Route::Forget => json(&retire::forget(daemon, object).await?),
         Route::Wipe => json(&retire::wipe(daemon, object).await?),

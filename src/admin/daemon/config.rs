@@ -17,7 +17,7 @@ use proa_boot::config_trial::{ACTIVE_MARKER, Files, Trial, check_boot, write_fil
 use proa_provision_agent::live;
 
 use crate::system::{self, blocking, read, systemctl};
-use crate::{daemon::Daemon, effective, status};
+use crate::{daemon::Daemon, effective, encryption, status};
 
 /// The paths of the files that changes have written.
 pub const MANAGED_FILES: &str = "/var/lib/proa/config/files.json";
@@ -71,13 +71,14 @@ fn read_files(files: &Files) -> Result<Files> {
 }
 
 /// The parameters and files that have been configured, as a change that gives them to another machine. It leaves out
-/// what a change cannot contain, such as the cluster key, and the member's identity.
+/// what a change cannot contain, such as the cluster key, the member's identity and the disk's encryption.
 pub async fn export(daemon: &Daemon) -> Result<Change> {
     let programs = daemon.programs;
     blocking(move || {
         let (record, mut all) = (proa_provision_agent::record::Record::load(), Change::default());
-        let words =
-            config::words(&read(PARAMETERS_FILE)).into_iter().filter(|it| !it.key.starts_with("etcd."));
+        let is_portable =
+            |key: &str| !key.starts_with("etcd.") && !proa_admin_model::encryption::PARAMETERS.contains(&key);
+        let words = config::words(&read(PARAMETERS_FILE)).into_iter().filter(|it| is_portable(&it.key));
         all.set = words.map(|it| config::render(&it).replace('"', "")).collect();
         all.set.retain(|it| Change { set: vec![it.clone()], ..Change::default() }.validate(programs).is_ok());
         let directory = File { file_type: FileType::Directory, ..private_file("") };
@@ -112,6 +113,7 @@ async fn prepare(daemon: &Daemon, change: &Change) -> Result<Prepared> {
     let (parameters, loader) = (read(PARAMETERS_FILE), config::words(&read(proa_boot::LOADER_FILE)));
     let current = Current { parameters: &parameters, loader: &loader, files: &read_files(&change.files)? };
     let (plan, text) = change.plan(&current).map_err(invalid)?;
+    encryption::check(change, &text).map_err(invalid)?;
     let mut new = change.files.clone();
     if config::words(&text) != config::words(&parameters) {
         proa_boot::check_words(
@@ -168,6 +170,7 @@ pub async fn apply(daemon: &Daemon, Apply { id, change, timeout_s }: Apply) -> R
         Ok(result.inspect_err(|_| drop(trial.revert(root())))?)
     })
     .await?;
+    encryption::save_network().await?;
     if !plan.reboot {
         restart(&plan).await?;
     }

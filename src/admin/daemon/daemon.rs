@@ -1,13 +1,14 @@
 //! The state that the routes and background tasks share.
 
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use proa_admin_client::{About, Cluster, Error, Result};
 use proa_admin_model::{SOCKET, context::Context, inventory::Machine};
 use proa_base::settings::{Program, Settings};
 use proa_etcd_client::{Client, Timeouts};
-use proa_fleet_daemon::{config::Config, store::Store};
+use proa_fleet_daemon::{Vault, config::Config, store::Store};
+use proa_fleet_model::service::records::{CatalogKey, SecretRecord};
 use proa_net::tls::{ClientTls, Pass};
 
 use crate::usage::Sampler;
@@ -65,6 +66,17 @@ impl Daemon {
 
     pub fn fleet(&self) -> Result<&Fleet> {
         self.fleet.as_ref().map_err(Error::clone)
+    }
+
+    /// The value of a cluster secret, if it exists.
+    pub async fn secret(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let fleet = self.fleet()?;
+        let Some(entry) = fleet.registry.get(&CatalogKey::Secret(name.parse()?).into()).await? else {
+            return Ok(None);
+        };
+        let record: SecretRecord = serde_json::from_slice(&entry.value)?;
+        let value = Vault::new(fleet.registry.clone(), Arc::new(fleet.config.clone())).open(&record.id).await;
+        value.map(Some).about(format!("cannot read the secret {name}"))
     }
 
     pub fn client(&self) -> Result<Client> {

@@ -56,7 +56,7 @@ pub fn interact(user: Principal, request: Request<Incoming>) -> Result<Response<
     Ok(response)
 }
 
-fn response() -> (Sender<Frame>, Response<Body>) {
+pub fn response() -> (Sender<Frame>, Response<Body>) {
     let (sender, frames) = mpsc::channel(QUEUE_FRAMES);
     let chunks = stream::unfold(frames, |mut frames| async {
         let frame = timeout(Duration::from_millis(KEEPALIVE_MS), frames.recv()).await;

@@ -71,6 +71,7 @@ pub async fn describe(daemon: &Daemon) -> Machine {
         lock_group: daemon.update_setting("lock-group").to_owned(),
         has_packages: !updates::stored().is_empty(),
         discovers_range: true,
+        has_images: true,
     }
 }
 

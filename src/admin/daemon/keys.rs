@@ -1,8 +1,9 @@
 //! Changes to this machine's cluster key.
 
-use proa_admin_client::{About, Result};
-use proa_admin_model::keys::{Request, WrappingKeys, apply};
+use proa_admin_client::{About, Error, Result};
+use proa_admin_model::keys::{Request, Step, WrappingKeys, apply};
 use proa_base::{copied::DAEMONS, file::replace_secret};
+use proa_boot::encryption;
 use proa_fleet_daemon::KEYRING_FILE;
 use proa_key::ClusterKey;
 use proa_net::tls::read_keys;
@@ -12,6 +13,9 @@ use crate::system::{blocking, load, save, systemctl};
 
 /// The wrapping keys of earlier cluster keys. They decrypt the secrets in older backups, and authenticate nobody.
 const RETIRED_FILE: &str = "retired-secret-keys";
+
+/// Held while the key file and the keyslots of encrypted disks are being brought in line.
+pub static REKEYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 fn entry(key: &ClusterKey) -> (String, [u8; 32]) {
     (key.cluster(), key.wrapping_key().0)
@@ -35,9 +39,12 @@ pub async fn offer_to_fleetd(daemon: &Daemon, key: Option<ClusterKey>, others: &
 }
 
 pub async fn change(daemon: &Daemon, request: Request) -> Result {
-    let _changing = daemon.changing.lock().await;
+    let _locks = (REKEYING.lock().await, daemon.changing.lock().await);
     let (path, old) = (daemon.key_file.clone(), read_keys(&daemon.key_file)?);
     let new = apply(&old, request.step, request.key.map(|key| key.parse()).transpose()?)?;
+    if encryption::is_encrypted() && matches!(request.step, Step::Open | Step::Remove) {
+        return Err(Error::new(409, "its disk is encrypted, and needs the cluster key for recovery"));
+    }
     if new.as_ref() == Some(&old) {
         return Ok(());
     }
@@ -46,7 +53,12 @@ pub async fn change(daemon: &Daemon, request: Request) -> Result {
     save(path.with_file_name(RETIRED_FILE), &keyring).await?;
     let must_restart = new.as_ref().is_none_or(|new| new.takes_open != old.takes_open);
     blocking(move || match new {
-        Some(keys) => replace_secret(&path, keys.render().as_bytes()).about(path.display()),
+        Some(keys) => {
+            // Whichever key file a power cut leaves, its keys unlock the disks.
+            encryption::enroll(&keys.including(Some(&old)))?;
+            replace_secret(&path, keys.render().as_bytes()).about(path.display())?;
+            Ok(encryption::enroll(&keys).map(|()| crate::encryption::enrolled(&keys))?)
+        }
         None => {
             replace_secret(&path.with_extension("disabled"), old.render().as_bytes())
                 .about(path.display())?;

@@ -6,6 +6,7 @@
 // The futures of the routes nest those of the gRPC client.
 #![recursion_limit = "256"]
 
+mod alerts;
 mod api;
 mod audit;
 mod backups;
@@ -13,11 +14,15 @@ mod checks;
 mod config;
 mod daemon;
 mod effective;
+mod encryption;
 mod exec;
+mod images;
 mod inventory;
 mod journal;
 mod keys;
 mod metrics;
+mod observer;
+mod peers;
 mod recovery;
 mod restic;
 mod retire;

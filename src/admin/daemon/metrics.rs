@@ -2,9 +2,12 @@
 
 use http::Method;
 use proa_admin_client::{About, Error, Result};
+use proa_admin_model::metrics;
 use proa_metrics::set;
 use proa_net::web::ask::{Place, ask};
-use tokio::io::AsyncReadExt;
+use proa_network_daemon::PROXY_SOCKET;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
 
 use crate::{checks::conntrack, daemon::Daemon, status::status, system::probe};
 
@@ -31,10 +34,22 @@ pub async fn of_machine(daemon: &Daemon) -> String {
     );
     let newest = status.backups.last().map_or(0, |backup| backup.created_unix_s);
     set("proa_backup_timestamp_seconds", "Time of the newest backup on this machine.", newest as f64);
+    let containers = crate::usage::containers(daemon).await;
     proa_metrics::render()
+        + &metrics::machine(&containers, &probe(proxy_statistics()).await.unwrap_or_default())
+}
+
+async fn proxy_statistics() -> Result<String> {
+    let (mut socket, mut text) = (UnixStream::connect(PROXY_SOCKET).await?, String::new());
+    socket.write_all(b"show stat\n").await?;
+    socket.read_to_string(&mut text).await?;
+    Ok(text)
 }
 
 pub async fn of_daemon(daemon: &Daemon, name: &str) -> Result<Vec<u8>> {
+    if name == "cluster" {
+        return Ok(metrics::cluster(&*crate::observer::recent(daemon).await?).into());
+    }
     if name == "etcd" {
         let config = &daemon.fleet()?.config;
         let places = Place::of_members(&config.etcd_servers, config.etcd_tls.as_ref())?;
@@ -45,7 +60,7 @@ pub async fn of_daemon(daemon: &Daemon, name: &str) -> Result<Vec<u8>> {
     if !DAEMONS.contains(&name) {
         return Err(Error::new(
             404,
-            format!("unknown daemon {name:?}: expected etcd, {}", DAEMONS.join(", ")),
+            format!("unknown daemon {name:?}: expected cluster, etcd, {}", DAEMONS.join(", ")),
         ));
     }
     let mut text = Vec::new();

@@ -50,6 +50,9 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     tokio::spawn(updates::replicate(Arc::clone(&daemon)));
     tokio::spawn(journal::forward(Arc::clone(&daemon)));
     tokio::spawn(audit::preserve());
+    tokio::spawn(crate::images::upkeep::run(Arc::clone(&daemon)));
+    tokio::spawn(crate::alerts::run(Arc::clone(&daemon)));
+    tokio::spawn(crate::encryption::run(Arc::clone(&daemon)));
     tokio::spawn(volumes::agent::run(Arc::clone(&daemon)));
     tokio::spawn(volumes::upkeep::run(Arc::clone(&daemon)));
     let _ = notify::notify("READY=1");

@@ -31,6 +31,7 @@ pub const PROGRAM: Program = Program {
             "uptime for which a machine keeps deleted and replaced volume data",
             interval,
         ),
+        setting("build-timeout", "1h", "time after which the build of an image is stopped", timeout),
         setting(
             "log-forward",
             "",
@@ -53,6 +54,11 @@ fn listen(value: &str) -> Result<(), String> {
 fn interval(value: &str) -> Result<(), String> {
     let is_valid = duration::parse(value).is_ok_and(|interval| interval.is_zero() || interval.as_secs() > 0);
     is_valid.then_some(()).ok_or("expected 0 or a duration of at least 1s, such as 6h".into())
+}
+
+fn timeout(value: &str) -> Result<(), String> {
+    let is_valid = duration::parse(value).is_ok_and(|it| (1..=86_400).contains(&it.as_secs()));
+    is_valid.then_some(()).ok_or("expected a duration from 1s to 24h".into())
 }
 
 fn collector(value: &str) -> Result<(), String> {

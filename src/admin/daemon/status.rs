@@ -58,6 +58,7 @@ pub async fn status(daemon: &Daemon) -> Status {
     if proa_provision_agent::record::failure().is_some() {
         problems = vec!["provisioning failed; see proactl config show user-data".into()];
     }
+    problems.extend(crate::encryption::trial_problem());
     let has_data = daemon.has_member_data();
     if has_data && !has_leader(member.as_ref()) {
         problems.push("the local member is not connected to a leader".into());
@@ -74,6 +75,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         time_unix_ms,
         usage: sampler.usage(),
         history: sampler.history.iter().copied().collect(),
+        services: sampler.services.clone(),
         problems,
         store: Store {
             has_quorum: registration.is_ok(),
@@ -92,6 +94,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         backup_error: lock(&daemon.backup_error).clone(),
         trial: config::trial_status(),
         recovery: recovery::progress(),
+        encryption: crate::encryption::state(),
     }
 }
 

@@ -45,7 +45,11 @@ pub fn stored() -> Vec<std::fs::DirEntry> {
 pub fn verify(daemon: &Daemon, envelope: &str) -> Result {
     let path = daemon.update_setting("keys-file");
     let trusted = KeySet::parse(&std::fs::read(path).about(path)?)?;
-    let version = Release::parse(&Envelope::parse(envelope.as_bytes())?.signed)?.version;
+    let Release { version, unlocks_luks2, .. } =
+        Release::parse(&Envelope::parse(envelope.as_bytes())?.signed)?;
+    if !unlocks_luks2 && proa_boot::encryption::is_encrypted() {
+        return Err("it cannot unlock their encrypted disks".into());
+    }
     let (app, now_unix_s) = (daemon.update_setting("app-id"), proa_admin_client::now_unix_ms() / 1000);
     // The machines may run any version, so their own rules about versions do not apply here.
     let machine = Machine { app, running: &"999999999".parse()?, now_unix_s, wanted: Some(&version) };

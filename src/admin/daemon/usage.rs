@@ -1,10 +1,12 @@
 //! CPU, memory and disk usage, and its recent history.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use proa_admin_model::status::{SAMPLE_INTERVAL_S, Usage};
+
+use proa_fleet_model::{service::records::replica_key, usage::Usage as ContainerUsage};
 
 use crate::daemon::Daemon;
 use crate::system::{lock, read};
@@ -17,17 +19,15 @@ pub struct Sampler {
     pub history: VecDeque<[u8; 3]>,
     /// The idle and total CPU ticks at the last sample.
     ticks: (u64, u64),
+    /// [`proa_admin_model::status::Status::services`].
+    pub services: BTreeMap<String, [u64; 2]>,
+    containers: Vec<ContainerUsage>,
 }
 
 impl Sampler {
     pub fn usage(&self) -> Usage {
         let memory = read("/proc/meminfo");
-        let bytes = |name: &str| {
-            let kib = memory
-                .lines()
-                .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
-            kib.unwrap_or(0u64) << 10
-        };
+        let bytes = |name| meminfo_bytes(&memory, name).unwrap_or(0);
         let disk = proa_base::disk::usage("/var".as_ref()).map(|it| (it.available_bytes, it.size_bytes));
         let (available_bytes, disk_bytes) = disk.unwrap_or_default();
         Usage {
@@ -37,6 +37,20 @@ impl Sampler {
             memory_bytes: bytes("MemTotal:"),
             disk_bytes,
         }
+    }
+
+    fn sample_services(&mut self, containers: Vec<ContainerUsage>) {
+        self.services.clear();
+        for now in &containers {
+            let Some((service, _)) = now.unit.parse().ok().and_then(|unit| replica_key(&unit)) else {
+                continue;
+            };
+            let before = self.containers.iter().find(|it| it.unit == now.unit);
+            let [cpu_millis, memory_bytes] = self.services.entry(service.into()).or_default();
+            *cpu_millis += before.and_then(|it| now.cpu_millis_since(it)).unwrap_or(0);
+            *memory_bytes += now.memory_bytes;
+        }
+        self.containers = containers;
     }
 
     fn sample(&mut self) {
@@ -58,9 +72,24 @@ fn used_percent(free: u64, total: u64) -> u8 {
     (total.saturating_sub(free) * 100 / total.max(1)) as u8
 }
 
+/// A field of `/proc/meminfo`.
+pub fn meminfo_bytes(text: &str, name: &str) -> Option<u64> {
+    let kib =
+        text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
+    kib.map(|it| it << 10)
+}
+
+/// The usage of fleet's units on this machine.
+pub async fn containers(daemon: &Daemon) -> Vec<ContainerUsage> {
+    let Ok(directory) = daemon.fleet().map(|it| it.config.units_directory.clone()) else { return Vec::new() };
+    crate::system::blocking(move || Ok(proa_fleet_daemon::usage::read(&directory))).await.unwrap_or_default()
+}
+
 pub async fn sample(daemon: Arc<Daemon>) {
     loop {
         lock(&daemon.sampler).sample();
+        let containers = containers(&daemon).await;
+        lock(&daemon.sampler).sample_services(containers);
         tokio::time::sleep(Duration::from_secs(SAMPLE_INTERVAL_S)).await;
     }
 }

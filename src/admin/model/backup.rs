@@ -72,6 +72,9 @@ pub struct Manifest {
     pub created_unix_s: Option<u64>,
     /// The exported volumes.
     pub volumes: Vec<Export>,
+    /// The blobs of the cluster's own images.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<Archive>,
 }
 
 /// A file in a backup directory.

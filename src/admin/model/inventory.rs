@@ -31,6 +31,8 @@ pub struct Machine {
     pub has_packages: bool,
     /// Whether it joined with a release that takes the service network's range from the store. netd reads this.
     pub discovers_range: bool,
+    /// Whether its release builds and keeps images, and sends alerts.
+    pub has_images: bool,
 }
 
 impl Machine {

@@ -1,11 +1,14 @@
 //! The machine API's messages, and the decisions of `proad` and `proactl`.
 
+pub mod alerts;
 pub mod backup;
 pub mod context;
 pub mod doctor;
+pub mod images;
 pub mod inventory;
 pub mod keys;
 pub mod logs;
+pub mod metrics;
 pub mod quorum;
 pub mod recovery;
 pub mod restic;
@@ -18,11 +21,9 @@ pub mod task;
 pub mod view;
 pub mod volumes;
 
-pub use proa_config::{change as config, redact};
-pub use proa_fleet_model::api::MACHINE_API_PORT as PORT;
+pub use proa_config::{change as config, encryption, key_parameter::holds_key, redact};
+pub use proa_fleet_model::api::{MACHINE_API_PORT as PORT, MACHINE_API_SOCKET as SOCKET};
 
-/// The API's local socket, for root only.
-pub const SOCKET: &str = "/run/proa/api.sock";
 /// The address at which a machine's updater reaches the cluster's own update server.
 pub const UPDATE_ADDRESS: &str = "127.0.0.1:2388";
 

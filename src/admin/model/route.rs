@@ -10,7 +10,7 @@ pub const TARGET_HEADER: &str = "proa-machine";
 pub enum Access {
     /// Viewers and operators. The route changes nothing and returns no file or secret.
     Viewer,
-    /// Operators. Each request is written to the audit log, except the keepalives of a transfer.
+    /// Operators. Each request is written to the audit log, except periodic messages between machines.
     Operator,
     /// The API of another daemon, which keeps its own audit log. Viewers may use `GET`.
     Delegated,
@@ -73,6 +73,9 @@ routes! {
     ConfirmConfig "POST"   "/v1/config/confirm/"  Operator  "confirm configuration",
     RevertConfig  "POST"   "/v1/config/revert/"   Operator  "revert configuration",
     Key           "POST"   "/v1/key"              Operator  "change cluster key",
+    Locked        "GET"    "/v1/locked/"          Viewer    "check locked machine",
+    Unlock        "POST"   "/v1/locked/"          Operator  "unlock machine",
+    RecoveryKeys  "POST"   "/v1/recovery-keys/"   Operator  "read recovery key",
     CreateBackup  "POST"   "/v1/backups"          Operator  "create backup",
     ReadBackup    "GET"    "/v1/backups/"         Operator  "read backup",
     BackupStatus  "GET"    "/v1/backup-status"    Viewer    "read backup status",
@@ -91,6 +94,20 @@ routes! {
     UploadVolume  "PUT"    "/v1/volume-jobs/"     Operator  "upload volume",
     Trash         "GET"    "/v1/trash"            Viewer    "list trash",
     PurgeTrash    "DELETE" "/v1/trash/"           Operator  "purge trash",
+    Images        "GET"    "/v1/images"           Viewer    "list images",
+    ReuseBuild    "POST"   "/v1/images/sources/"  Operator  "look up build",
+    Build         "POST"   "/v1/images/builds/"   Operator  "build image",
+    LoadImage     "POST"   "/v1/images/uploads"   Operator  "load image",
+    RemoveImage   "DELETE" "/v1/images/names/"    Operator  "remove image",
+    Builder       "GET"    "/v1/images/builder"   Viewer    "check builder",
+    FetchImage    "POST"   "/v1/images/fetches/"  Operator  "fetch image",
+    KeepImage     "POST"   "/v1/images/copies/"   Operator  "keep image",
+    ExportImage   "POST"   "/v1/images/exports/"  Operator  "export image",
+    ReadBlob      "GET"    "/v1/images/blobs/"    Operator  "read image",
+    WriteBlob     "PUT"    "/v1/images/blobs/"    Operator  "restore image",
+    Alerts        "GET"    "/v1/alerts"           Viewer    "list alerts",
+    TestAlert     "POST"   "/v1/alerts/test"      Operator  "test alerts",
+    ShareAlerts   "POST"   "/v1/alerts/ledger"    Operator  "share alerts",
     RemoveMember  "DELETE" "/v1/members/"         Operator  "remove member",
     Forget        "DELETE" "/v1/machines/"        Operator  "remove machine",
     Wipe          "POST"   "/v1/wipe/"            Operator  "wipe machine",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::Backup, config::TrialStatus, inventory::Machine, recovery::Progress};
+use crate::{backup::Backup, config::TrialStatus, encryption, inventory::Machine, recovery::Progress};
 
 /// The response to a client that looks for an endpoint.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,6 +34,8 @@ pub struct Status {
     pub usage: Usage,
     /// Earlier CPU, memory and disk usage in percent, oldest first, [`SAMPLE_INTERVAL_S`] apart.
     pub history: Vec<[u8; 3]>,
+    /// The CPU usage in thousandths of one CPU, and the memory in bytes, of each service's replicas on this machine.
+    pub services: BTreeMap<String, [u64; 2]>,
     /// The reasons why the machine is not healthy.
     pub problems: Vec<String>,
     /// The store, as this machine sees it.
@@ -56,6 +58,8 @@ pub struct Status {
     pub trial: Option<TrialStatus>,
     /// An unfinished restore or quorum recovery.
     pub recovery: Option<Progress>,
+    /// The encryption of its disks.
+    pub encryption: encryption::State,
 }
 
 /// The time between two entries of [`Status::history`].
@@ -196,6 +200,9 @@ pub struct Report {
     pub status: Option<Status>,
     /// The reason why it did not respond.
     pub error: Option<String>,
+    /// Its own report, if it did not respond because its disk is locked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locked: Option<encryption::Locked>,
     /// The lower and upper bound of its clock's offset from the client's.
     pub clock_offset_ms: (i64, i64),
 }

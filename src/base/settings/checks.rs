@@ -105,3 +105,40 @@ pub fn network(value: &str) -> Result<(), String> {
         value => value.parse::<Network>().map(drop).map_err(|error| error.to_string()),
     }
 }
+
+/// The value of `proa.encrypt`.
+///
+/// # Errors
+/// The expected values.
+pub fn encryption(value: &str) -> Result<(), String> {
+    let is_known = matches!(value, "" | "tpm" | "tang") || boolean(value).is_ok();
+    is_known.then_some(()).ok_or_else(|| "expected true, false, tpm or tang".into())
+}
+
+/// A list of Tang servers. The URLs are stored unencrypted, so they cannot have credentials.
+///
+/// # Errors
+/// The expected form.
+pub fn tang_servers(value: &str) -> Result<(), String> {
+    /// Each takes 2 KiB of the LUKS header's 60.
+    const MAX_SERVERS: usize = 8;
+    let has_only =
+        |text: &str, others: &str| text.chars().all(|it| it.is_ascii_alphanumeric() || others.contains(it));
+    let is_server = |server: &str| {
+        let (url, thumbprint) = server.split_once('#').map_or((server, None), |(url, it)| (url, Some(it)));
+        let rest = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
+        let port =
+            rest.split('/').next().and_then(|it| it.rsplit(']').next()?.split_once(':')).map(|it| it.1);
+        (1..=255).contains(&rest.len())
+            && !rest.starts_with(['/', ':'])
+            && has_only(rest, ".-_:/[]~")
+&& port.is_none_or(|it| it.parse::<std::num::NonZeroU16>().is_ok())
+            // SHA-1 or SHA-256 in base64url.
+            && thumbprint.is_none_or(|it| [27, 43].contains(&it.len()) && has_only(it, "-_"))
+    };
+    if value.split(',').count() > MAX_SERVERS {
+        return Err(format!("expected at most {MAX_SERVERS} servers"));
+    }
+    let expected = "expected http://HOST:PORT without credentials, optionally followed by # and the output of tang-show-keys";
+    (value.is_empty() || value.split(',').all(is_server)).then_some(()).ok_or_else(|| expected.into())
+}

@@ -199,3 +199,17 @@ fn own_routes_and_an_own_proxy_override_the_labels() {
         assert!(routes == want && warnings.contains(warning), "{keys}: {routes}: {warnings}");
     }
 }
+
+#[test]
+fn a_user_with_an_incomplete_hash_cannot_log_in() {
+    let labels =
+        format!("R.a.rule=Host(`a`); R.a.middlewares=m; M.m.basicauth.users=a:$2y$05$cut,b:,c:{HASH}");
+    let (services, warnings) = labelled(&labels).translate().unwrap();
+    assert!(warnings.contains("a user cannot log in"), "{warnings}");
+    let (routes, locked) =
+        (&services["shop-web"]["confidential"]["routes"], "{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA=");
+    assert_eq!(
+        routes.as_object().unwrap().values().next().unwrap()["users"],
+        json!({"a": locked, "b": locked, "c": HASH})
+    );
+}

@@ -164,8 +164,8 @@ fn a_remote_volume_is_never_created_empty() {
 
 #[test]
 fn unsupported_keys_are_refused_with_line_and_reason() {
-    project("services:\n  web:\n    build: .")
-        .assert_refused(":3: services.web.build: the cluster does not build images; build and push");
+    project("services:\n  web:\n    build: {ssh: [default]}")
+        .assert_refused(":3: services.web.build.ssh: the SSH agent is not forwarded");
     project("services: {web: {image: 'a:$EMPTY'}}").assert_refused("invalid image reference");
     #[rustfmt::skip]
     let cases = [

@@ -71,14 +71,6 @@ pub fn translate(service: &mut Service) {
 
 fn image(service: &mut Service) {
     let image = service.node.text("image");
-    if image.is_empty() {
-        service.refuse(
-            "build",
-            "the cluster does not build images; build and push an image, and name it in image",
-        );
-    } else {
-        service.ignore("build", "the cluster pulls the image; build and push it first");
-    }
     let is_part = |part: &str| !part.starts_with(['-', '.']) && is_name(part);
     let after_ipv6_host = image.strip_prefix('[').and_then(|rest| Some(rest.split_once('/')?.1));
     if !after_ipv6_host.unwrap_or(image).split(['/', ':', '@']).all(is_part) {
@@ -89,13 +81,9 @@ fn image(service: &mut Service) {
     }
     service.container.image = image.to_owned();
     service.container.pull = match service.node.text("pull_policy") {
-        "" | "missing" => PullPolicy::Missing,
+        "" | "missing" | "build" => PullPolicy::Missing,
         "always" => PullPolicy::Always,
         "never" => PullPolicy::Never,
-        "build" => {
-            service.ignore("pull_policy", "the cluster does not build images");
-            PullPolicy::Missing
-        }
         _ => {
             let node = service.node.get("pull_policy").unwrap_or(service.node);
             service.warn_at(

@@ -1,6 +1,7 @@
 //! A service's mode, dependencies, restart policy, placement and update policy.
 
 use proa_fleet_model::service::container::{HealthCheck, Restart, RestartCondition};
+use proa_fleet_model::service::schedule;
 use proa_fleet_model::service::spec::{
     Attribute, Condition, Constraint, FailureAction, Resources, UpdatePolicy,
 };
@@ -13,6 +14,8 @@ use crate::node::{Node, Value};
 const DEFAULT_CHECK_MS: u64 = 30_000;
 const DEFAULT_RETRIES: u32 = 3;
 const DEFAULT_START_INTERVAL_MS: u64 = 5_000;
+
+pub const SCHEDULE: &str = "x-proa.schedule";
 
 pub fn translate(service: &mut Service) {
     mode(service);
@@ -31,7 +34,13 @@ fn mode(service: &mut Service) {
     if !matches!(mode, "replicated" | "global" | "replicated-job" | "global-job") {
         service.refuse("deploy.mode", "expected replicated, global, replicated-job or global-job");
     }
-    service.spec.job = mode.ends_with("-job") || is_awaited(service, "service_completed_successfully");
+    service.spec.schedule = service.node.nonzero(SCHEDULE).map(Node::string);
+    if let Some(Err(reason)) = service.spec.schedule.as_ref().map(|it| schedule::next(it, 0)) {
+        service.refuse(SCHEDULE, &reason);
+    }
+    service.spec.job = mode.ends_with("-job")
+        || service.spec.schedule.is_some()
+        || is_awaited(service, "service_completed_successfully");
     service.spec.global = mode.starts_with("global");
     if service.spec.global {
         service.ignore("deploy.replicas", "a global service has one replica on each machine");
@@ -84,6 +93,7 @@ fn restart(service: &mut Service) {
     let is_swarm =
         !service.spec.job && (service.spec.global || service.spec.stateful || service.replicas > Some(1));
     let condition = match text {
+        "" if policy.is_none() && service.spec.schedule.is_some() => RestartCondition::Never,
         "" if policy.is_none() && !is_swarm => RestartCondition::OnFailure,
         "" | "any" | "always" | "unless-stopped" => RestartCondition::Always,
         "no" | "none" => RestartCondition::Never,

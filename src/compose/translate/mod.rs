@@ -1,6 +1,7 @@
 //! Translation of a resolved project to a stack. Each key is honoured, reported as having no effect, or refused.
 
 mod backup;
+pub mod build;
 mod colocation;
 mod container;
 mod deploy;
@@ -61,6 +62,8 @@ pub struct Translation {
     pub stack: Stack,
     /// The cluster-wide names of the services whose profiles are not active.
     pub inactive: Vec<Name>,
+    /// The `build` sections of the active services.
+    pub builds: BTreeMap<Name, build::Build>,
 }
 
 /// Translates a project, reading the files that it ships. Keys without effect are added to `warnings`.
@@ -122,7 +125,11 @@ pub fn translate(
         return Err(findings.errors.into_iter().collect());
     }
     let inactive = project.inactive.keys().filter_map(|name| service_name(project, name)).collect();
-    Ok(Translation { stack: Stack { name: project.name.clone(), services }, inactive })
+    Ok(Translation {
+        stack: Stack { name: project.name.clone(), services },
+        inactive,
+        builds: findings.builds,
+    })
 }
 
 fn service_name(project: &Project, service: &str) -> Option<Name> {
@@ -134,6 +141,7 @@ struct Findings {
     warnings: BTreeSet<Diagnostic>,
     errors: BTreeSet<Diagnostic>,
     stack_bytes: usize,
+    builds: BTreeMap<Name, build::Build>,
 }
 
 impl Findings {
@@ -174,6 +182,7 @@ impl Service<'_> {
         REFUSED.iter().for_each(|(keys, reason)| self.refuse(keys, reason));
         stateful::translate(&mut self);
         container::translate(&mut self);
+        build::translate(&mut self);
         deploy::translate(&mut self);
         network::translate(&mut self);
         network::store_prefixes(&mut self);

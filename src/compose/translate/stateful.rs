@@ -11,6 +11,7 @@ pub fn translate(service: &mut Service) {
     let mode = service.node.text("deploy.mode");
     let is_eligible = !mode.starts_with("global")
         && !mode.ends_with("-job")
+        && !service.node.is_set(deploy::SCHEDULE)
         && !deploy::is_awaited(service, "service_completed_successfully");
     let explicit = service.node.get(KEY).map(|it| !it.is_zero());
     service.spec.stateful = is_eligible && explicit.unwrap_or_else(|| mounts::has_slot_volume(service));

@@ -122,6 +122,24 @@ pub fn recover() -> Result<File, Error> {
     Ok(directory)
 }
 
+/// Removes the working containers of builds that were killed, unless an operation is running.
+///
+/// # Errors
+/// When podman cannot be started, or recovery fails.
+pub fn remove_build_containers() -> Result<(), Error> {
+    let _directory = recover()?;
+    if fs::read_dir(MARKERS).map_err(Error::file("read", MARKERS))?.next().is_some() {
+        return Ok(());
+    }
+    for container in podman::records("overlay-containers", "containers.json") {
+        let id = container["id"].as_str().unwrap_or_default();
+        if podman::directory(id).join("buildah.json").exists() {
+            podman::ask(&["rm", "--force", "--", id])?;
+        }
+    }
+    Ok(())
+}
+
 fn boot_id() -> Result<String, Error> {
     Ok(fs::read_to_string(BOOT_ID).map_err(Error::file("read", BOOT_ID))?.trim().to_owned())
 }

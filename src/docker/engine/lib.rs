@@ -28,10 +28,10 @@ mod sys;
 mod unit;
 
 pub use api::serve;
-pub use bring::bring;
+pub use bring::{bring, remove_build_containers};
 pub use client::run;
 pub use error::Error;
 pub use hook::hook;
 pub use podman::{STORAGE, podman, records};
 pub use prepare::prepare;
-pub use reserve::{admit, restore_ballast};
+pub use reserve::{admit, exclude as exclude_from_reserve, restore_ballast};

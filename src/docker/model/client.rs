@@ -19,7 +19,9 @@ pub fn socket<'a>(host: &'a str, context: &str) -> Result<Option<&'a str>, Strin
     match host.strip_prefix("unix://") {
         Some(path) => Ok(Some(path).filter(|path| !path.is_empty() && !SOCKETS.contains(path))),
         None if host.is_empty() || is_own_tcp_port(host) => Ok(None),
-        None => Err(format!("cannot connect to {host:?}: -H and DOCKER_HOST support only unix://PATH")),
+        None => Err(format!(
+            "cannot connect to {host:?}: -H and DOCKER_HOST support only unix://PATH and this machine's TCP port"
+        )),
     }
 }
 

@@ -71,3 +71,8 @@ pub mod proa {
 }
 
 pub use proa::store as command;
+
+/// The version of etcd whose protocol is spoken; clients ask for it.
+///
+/// It is the release whose answers ours are: since then members are listed to users alone.
+pub const PROTOCOL_VERSION: &str = "3.5.28";

@@ -16,10 +16,7 @@ pub mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The version of etcd whose protocol is spoken; clients ask for it.
-///
-/// It is the release whose answers ours are: since then members are listed to users alone.
-pub const PROTOCOL_VERSION: &str = "3.5.28";
+pub use proa_etcd_api::PROTOCOL_VERSION;
 /// The version of the cluster as a whole.
 pub const CLUSTER_VERSION: &str = "3.5.0";
 

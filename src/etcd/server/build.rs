@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_transport(false)
         .build_client(false)
         .build_server(true)
+        .codec_path("crate::grpc::codec::SmallBuffers")
         // Answers of a watch hold events that are encoded already.
         .extern_path(".etcdserverpb.WatchResponse", "::proa_etcd_member::watch::answer::Answer")
         .extern_path(".etcdserverpb", "::proa_etcd_api::etcdserverpb")

@@ -7,6 +7,7 @@ mod batch;
 mod exec;
 mod forward;
 mod lists;
+mod machine;
 mod moves;
 mod reads;
 mod services;
@@ -21,6 +22,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error as StoreError;
+use proa_fleet_client::{EXIT_STATUS, OPEN, OWN_CLIENT};
 use proa_fleet_model::{
     api::{self, ApiError, Existing, Put, from_json, judge_put, judge_restart},
     cordon, lookup,
@@ -46,10 +48,6 @@ use crate::{
 
 /// Tells a machine that another one has passed a request on to it: not to pass it on again.
 const FORWARDED: &str = "proa-forwarded";
-/// The exit status of `systemctl status`, beside its output.
-pub const EXIT_STATUS: &str = "proa-exit-status";
-/// Stands with the list of machines of a cluster that accepts clients without a key.
-pub const OPEN: &str = "proa-open";
 /// For another machine to begin its answer.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
 /// A change that meets another one is judged anew this often.
@@ -60,9 +58,6 @@ const MAX_ATTEMPTS: usize = 8;
 /// for that. The original's machines looked every 5 s, so it read the state from before. Whoever is too
 /// late for that waits for ever, and the unit stays stopped.
 const STILL_LAUNCHED: Duration = Duration::from_secs(3);
-/// Who calls: our own fleetctl, which reads what is.
-pub const OWN_CLIENT: (&str, &str) = ("user-agent", concat!("proa-fleetctl/", env!("CARGO_PKG_VERSION")));
-
 /// What answers requests.
 pub struct Api {
     store: Store,
@@ -130,6 +125,16 @@ impl Api {
             }
             Route::Exec(name) => user.change("exec", name.as_str(), self.exec(&name, request)).await,
             Route::Service(route) => self.services(&user, route, request).await,
+            Route::MachineJournal(machine, ..) | Route::MachineUsage(machine)
+                if machine != self.config.machine_id =>
+            {
+                self.forward_to_machine(machine, request.map(drop)).await
+            }
+            Route::MachineJournal(_, services, wanted) => self.journal_of(&services, wanted, &request).await,
+            Route::MachineUsage(_) => {
+                Ok(json(StatusCode::OK, &crate::usage::read(&self.config.units_directory)))
+            }
+            Route::Images => machine::relay_to_proad(request).await,
             Route::Discovery => Ok(json(StatusCode::OK, &discovery::document())),
             Route::PutUnit(name) => self.put_unit(&user, &name, request, is_own).await,
             Route::DeleteUnit(name) => user.change("destroy unit", &name, self.delete_unit(&name)).await,

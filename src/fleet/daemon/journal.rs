@@ -5,17 +5,17 @@
 //! `=` or `--`, so that none is taken for an option.
 
 use std::{
-    fmt, io,
+    io,
     os::fd::OwnedFd,
     process::{ExitStatus, Stdio},
-    str::FromStr,
     time::Duration,
 };
 
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};
-use proa_fleet_model::unit_name::UnitName;
+pub use proa_fleet_model::journal::{MAX_LINES, Output};
+use proa_fleet_model::{service::name::Name, unit_name::UnitName};
 use tokio::{
     io::AsyncReadExt,
     net::unix::pipe,
@@ -24,63 +24,12 @@ use tokio::{
 
 use crate::http::Body;
 
-/// The most lines of a journal that one request may ask for.
-pub const MAX_LINES: u32 = 100_000;
 /// How much is read from the child at a time.
 const CHUNK_BYTES: usize = 16 << 10;
 /// `systemctl status` prints a page; one that prints more is cut here.
 const MAX_STATUS_BYTES: u64 = 1 << 20;
 /// `systemctl status` asks the manager a few questions.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How a line of the journal looks. Source: journalctl(1), `--output`; the binary
-/// `export` is left out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Output(&'static str);
-
-impl Output {
-    /// What fleetctl asks for when nobody says otherwise.
-    pub const SHORT: Self = Self("short");
-    const ALL: [&'static str; 14] = [
-        "short",
-        "short-full",
-        "short-iso",
-        "short-iso-precise",
-        "short-precise",
-        "short-monotonic",
-        "short-delta",
-        "short-unix",
-        "verbose",
-        "json",
-        "json-pretty",
-        "json-seq",
-        "cat",
-        "with-unit",
-    ];
-}
-
-/// A text that is no [`Output`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "unknown journal output {0:?}; expected short, short-iso, short-precise, cat, json, verbose \
-     or with-unit"
-)]
-pub struct BadOutput(String);
-
-impl FromStr for Output {
-    type Err = BadOutput;
-
-    fn from_str(text: &str) -> Result<Self, BadOutput> {
-        let known = Self::ALL.into_iter().find(|known| *known == text);
-        known.map(Self).ok_or_else(|| BadOutput(text.to_owned()))
-    }
-}
-
-impl fmt::Display for Output {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
 
 /// Which part of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +40,10 @@ pub struct Request {
     pub follow: bool,
     /// How each line looks.
     pub output: Output,
+    /// The time of the earliest entry.
+    pub since_unix_us: Option<u64>,
+    /// The time of the latest entry.
+    pub until_unix_us: Option<u64>,
 }
 
 /// Whose units: the system's or the user's.
@@ -112,6 +65,28 @@ pub fn journal<P: Send + 'static>(
     request: Request,
     place: P,
 ) -> io::Result<Body> {
+    read(&[unit.to_string()], scope, request, place)
+}
+
+/// Like [`journal`], for all replicas of these services that have ever run on this machine.
+///
+/// # Errors
+/// When `journalctl` cannot be started.
+pub fn of_services<P: Send + 'static>(
+    services: &[Name],
+    scope: Scope,
+    request: Request,
+    place: P,
+) -> io::Result<Body> {
+    read(&Vec::from_iter(services.iter().map(|name| format!("{name}@*.service"))), scope, request, place)
+}
+
+fn read<P: Send + 'static>(
+    patterns: &[String],
+    scope: Scope,
+    request: Request,
+    place: P,
+) -> io::Result<Body> {
     let mut command = Command::new("journalctl");
     let field = match scope {
         Scope::System => "--unit",
@@ -121,7 +96,14 @@ pub fn journal<P: Send + 'static>(
         .arg("--no-pager")
         .arg(format!("--lines={}", request.lines))
         .arg(format!("--output={}", request.output));
-    command.arg(format!("{field}={unit}"));
+    command.args(patterns.iter().map(|pattern| format!("{field}={pattern}")));
+    for (name, time_us) in [("since", request.since_unix_us), ("until", request.until_unix_us)] {
+        command.args(time_us.map(|it| format!("--{name}=@{}.{:06}", it / 1_000_000, it % 1_000_000)));
+    }
+    if request.output == Output::JSON {
+        // Otherwise a long message is null.
+        command.arg("--all");
+    }
     if request.follow {
         command.arg("--follow");
     }
@@ -235,7 +217,7 @@ mod tests {
 
     #[test]
     fn only_known_outputs_reach_the_command_line() {
-        assert_eq!("cat".parse(), Ok(Output("cat")));
+        assert_eq!("cat".parse::<Output>().map(|it| it.to_string()), Ok("cat".to_owned()));
         for odd in ["", "-f", "export", "short --vacuum-size=1", "SHORT"] {
             assert!(odd.parse::<Output>().is_err(), "{odd:?}");
         }

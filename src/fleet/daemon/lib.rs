@@ -21,7 +21,7 @@ mod agent;
 mod api;
 pub mod cache;
 pub mod certificates;
-pub mod client;
+
 pub mod config;
 pub mod delegation;
 mod discovery;
@@ -30,7 +30,7 @@ mod engine;
 mod fence;
 mod health;
 mod host;
-pub mod http;
+
 pub mod journal;
 mod journal_slots;
 mod locks;
@@ -50,12 +50,14 @@ mod secrets;
 mod serve;
 pub mod simulation;
 pub mod store;
+mod suspicion;
 mod systemd;
 mod units_dir;
+pub mod usage;
 mod watchdog;
 
-pub use api::{EXIT_STATUS, OPEN, OWN_CLIENT};
 pub use original::ORIGINAL_PREFIX;
+pub use proa_fleet_client::{EXIT_STATUS, OPEN, OWN_CLIENT, client, http};
 pub use route::decode;
 pub use secrets::{Vault, rotation::KEYRING_FILE};
 pub use serve::{Failed, run};

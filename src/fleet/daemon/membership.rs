@@ -18,6 +18,7 @@ use proa_etcd_client::Error;
 use proa_fleet_model::{
     cluster::Cluster,
     registry::{Degradation, Key, LeaseId, MachineRecord, Recovery, Revision, schedule_prefix},
+    suspicion::Votes,
     txn::announce_machine,
 };
 use tokio::{
@@ -88,6 +89,28 @@ impl Reboot {
     }
 }
 
+/// The parts of this machine's record that change while it runs.
+pub struct Observations {
+    pub degradation: watch::Receiver<Option<Degradation>>,
+    pub votes: watch::Receiver<Votes>,
+}
+
+impl Observations {
+    fn copy_to(&mut self, record: &mut MachineRecord) {
+        record.degraded = self.degradation.borrow_and_update().clone();
+        record.unreachable = self.votes.borrow_and_update().clone();
+    }
+
+    /// A source that has ended never changes.
+    async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.degradation.changed() => {}
+            Ok(()) = self.votes.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
 /// Keeps this machine in the cluster until the task is dropped; `lease` says
 /// under which lease, or `None` while the store says that there is none.
 pub async fn run(
@@ -95,7 +118,7 @@ pub async fn run(
     config: Arc<Config>,
     boot: Boot,
     lease: watch::Sender<Option<LeaseId>>,
-    mut degradation: watch::Receiver<Option<Degradation>>,
+    mut observations: Observations,
 ) {
     // What was said last: each reason is told once, not at each attempt.
     let mut told = None;
@@ -103,7 +126,8 @@ pub async fn run(
     let mut reboot = Reboot::Unknown;
     loop {
         watchdog::progress(RETRY_PAUSE);
-        let mut record = record(&config, &boot.mark, degradation.borrow_and_update().clone());
+        let mut record = record(&config, &boot.mark);
+        observations.copy_to(&mut record);
         let registered = async {
             if reboot == Reboot::Unknown {
                 reboot = Reboot::detect(&store, &config, &boot).await?;
@@ -118,7 +142,7 @@ pub async fn run(
                 lease.send_replace(Some(id));
                 tokio::select! {
                     () = keep(&store, id, config.agent_ttl * RENEWAL_PERCENT / 100) => {}
-                    () = republish(&store, &config, record, id, reboot, &mut degradation) => {}
+                    () = republish(&store, &config, record, id, reboot, &mut observations) => {}
                 }
                 lease.send_replace(None);
                 tracing::warn!("this machine's lease has expired; leaving units unchanged");
@@ -154,14 +178,15 @@ fn part(config: &Config) {
     }
 }
 
-fn record(config: &Config, boot: &str, degraded: Option<Degradation>) -> MachineRecord {
+fn record(config: &Config, boot: &str) -> MachineRecord {
     MachineRecord {
         primary_ip: Some(config.public_ip),
         metadata: config.metadata.clone(),
         api: config.advertise.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot: boot.to_owned(),
-        degraded,
+        degraded: None,
+        unreachable: Votes::default(),
         recovery: None,
         host: Some(crate::host::describe()),
     }
@@ -195,26 +220,24 @@ async fn register(store: &Store, config: &Config, record: &MachineRecord) -> Res
     announced.map(|_| lease).ok_or(Outside::Contended)
 }
 
-/// Rewrites the record whenever the machine's health or recovery changes. Never returns: only [`keep`] knows when the
-/// lease has expired.
+/// Rewrites the record whenever the machine's health, votes or recovery change. Never returns: only [`keep`] knows
+/// when the lease has expired.
 async fn republish(
     store: &Store,
     config: &Config,
     mut record: MachineRecord,
     lease: LeaseId,
     reboot: Reboot,
-    degradation: &mut watch::Receiver<Option<Degradation>>,
+    observations: &mut Observations,
 ) {
     loop {
         let (stage, left) = reboot.stage(config).unzip();
-        if stage == record.recovery
-            && let Ok(Err(_)) = timeout(left.unwrap_or(Duration::MAX), degradation.changed()).await
-        {
-            break;
+        if stage == record.recovery {
+            let _ = timeout(left.unwrap_or(Duration::MAX), observations.changed()).await;
         }
         loop {
             record.recovery = reboot.stage(config).map(|(stage, _)| stage);
-            record.degraded = degradation.borrow_and_update().clone();
+            observations.copy_to(&mut record);
             let written = async {
                 let read_at = replaceable(store, config, &record).await?;
                 let txn = announce_machine(config.machine_id, read_at, &record, lease);
@@ -225,7 +248,6 @@ async fn republish(
             sleep(RETRY_PAUSE).await;
         }
     }
-    std::future::pending().await
 }
 
 /// Returns when the store says that the lease is no more; its silence is no such word.

@@ -4,9 +4,11 @@ mod services;
 
 use http::{Method, StatusCode};
 use proa_base::ids::MachineId;
+pub use proa_fleet_client::decode;
 use proa_fleet_model::{
     api::ApiError,
     lookup::{Files, MAX_BATCH_UNITS},
+    service::name::Name,
     unit_name::UnitName,
 };
 
@@ -52,6 +54,12 @@ pub enum Route {
     Machines(Option<String>),
     /// `PATCH /machines`.
     PatchMachines,
+    /// `GET /machines/ID/journal?services=NAME,NAME`: the entries of their current and earlier replicas.
+    MachineJournal(MachineId, Vec<Name>, Request),
+    /// `GET /machines/ID/usage`.
+    MachineUsage(MachineId),
+    /// A request below `/v1/images`, which the machine API serves.
+    Images,
     /// `GET /cordons`.
     Cordons,
     /// `GET /cordons/MACHINE`.
@@ -93,6 +101,9 @@ pub struct StateQuery {
 /// # Errors
 /// 404 for an unknown path, 405 for a wrong method, 400 for a bad name or query.
 pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, ApiError> {
+    if path.strip_prefix("/v1/images").is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+        return Ok(Route::Images);
+    }
     let rest = path.strip_prefix("/fleet/v1/").or_else(|| path.strip_prefix("/v1-alpha/"));
     let rest =
         rest.ok_or_else(|| refuse(StatusCode::NOT_FOUND, "no such path; the API is under /fleet/v1"))?;
@@ -122,6 +133,8 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
         (["state", name], &Method::GET) => Ok(Route::State((*name).to_owned())),
         (["machines"], &Method::GET) => Ok(Route::Machines(only_token(&query)?)),
         (["machines"], &Method::PATCH) => Ok(Route::PatchMachines),
+        (["machines", id, "journal"], &Method::GET) => machine_journal(machine(id)?, query),
+        (["machines", id, "usage"], &Method::GET) => Ok(Route::MachineUsage(machine(id)?)),
         (["moves"], &Method::GET) => Ok(Route::Moves),
         (["moves", name], &Method::GET) => Ok(Route::Move(unit(name)?)),
         (["cordons"], &Method::GET) => Ok(Route::Cordons),
@@ -158,6 +171,17 @@ fn which(machine: &str) -> Result<Which, ApiError> {
         bad(format!("machine {machine:?}: {error}; use self for the machine that serves the request"))
     };
     if machine == "self" { Ok(Which::This) } else { id(machine).map_err(wrong) }
+}
+
+fn machine(id: &str) -> Result<MachineId, ApiError> {
+    id.parse().map_err(|error| bad(format!("machine {id:?}: {error}")))
+}
+
+fn machine_journal(machine: MachineId, mut query: Query) -> Result<Route, ApiError> {
+    let names = get(&query, "services").unwrap_or_default().split(',').map(str::parse::<Name>);
+    let names = names.collect::<Result<_, _>>().map_err(|error| bad(format!("services: {error}")))?;
+    query.retain(|(key, _)| key != "services");
+    Ok(Route::MachineJournal(machine, names, journal(&query)?))
 }
 
 type Query = Vec<(String, String)>;
@@ -225,7 +249,8 @@ fn lookup(query: &Query) -> Result<Route, ApiError> {
 }
 
 fn journal(query: &Query) -> Result<Request, ApiError> {
-    let mut request = Request { lines: 10, follow: false, output: Output::SHORT };
+    let mut request =
+        Request { lines: 10, follow: false, output: Output::SHORT, since_unix_us: None, until_unix_us: None };
     for (key, value) in query {
         match key.as_str() {
             "lines" => {
@@ -238,32 +263,21 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
                 _ => return Err(bad(format!("follow {value:?}: expected 1 or 0"))),
             },
             "output" => request.output = value.parse().map_err(|error| bad(format!("{error}")))?,
+            "since-us" | "until-us" => {
+                let time_us = value
+                    .parse()
+                    .map_err(|_| bad(format!("{key} {value:?}: expected microseconds since 1970")))?;
+                *if key == "since-us" { &mut request.since_unix_us } else { &mut request.until_unix_us } =
+                    Some(time_us);
+            }
             _ => {
-                return Err(bad(format!("unknown parameter {key:?}; expected lines, follow or output")));
+                return Err(bad(format!(
+                    "unknown parameter {key:?}; expected lines, follow, output, since-us or until-us"
+                )));
             }
         }
     }
     Ok(request)
-}
-
-/// Takes percent-encoding off. Source: RFC 3986, 2.1.
-///
-/// # Errors
-/// 400 if the result is not UTF-8.
-pub fn decode(text: &str) -> Result<String, ApiError> {
-    let wrong = || bad(format!("{text:?} is not valid percent-encoded UTF-8"));
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            out.push(byte);
-            continue;
-        }
-        let mut digit = || bytes.next().and_then(|byte| char::from(byte).to_digit(16)).ok_or_else(wrong);
-        let value = digit()? * 16 + digit()?;
-        out.push(u8::try_from(value).expect("two hex digits are a byte"));
-    }
-    String::from_utf8(out).map_err(|_| wrong())
 }
 
 #[cfg(test)]
@@ -331,8 +345,13 @@ mod tests {
 
     #[test]
     fn journals_are_bounded() {
-        let request =
-            |lines, follow, output: &str| Request { lines, follow, output: output.parse().unwrap() };
+        let request = |lines, follow, output: &str| Request {
+            lines,
+            follow,
+            output: output.parse().unwrap(),
+            since_unix_us: None,
+            until_unix_us: None,
+        };
         let cases = [
             ("", Ok(request(10, false, "short"))),
             ("lines=50&follow=1&output=cat", Ok(request(50, true, "cat"))),
@@ -340,6 +359,8 @@ mod tests {
             ("lines=-1", Err(400)),
             ("output=-f", Err(400)),
             ("since=1", Err(400)),
+            ("since-us=yesterday", Err(400)),
+            ("since-us=7", Ok(Request { since_unix_us: Some(7), ..request(10, false, "short") })),
         ];
         for (query, want) in cases {
             let got = journal(&pairs(Some(query)).unwrap()).map_err(|error| error.code);

@@ -23,6 +23,7 @@ use crate::{
     reporter, schedule,
     secrets::{Vault, rotation},
     store::Store,
+    suspicion,
     systemd::{Bus, Systemd},
     units_dir::{self, UnitsDir},
     watchdog::Watchdog,
@@ -98,7 +99,12 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     tasks.spawn(watchdog.supervise("health", monitor.clone().run(wanted_seen.clone(), degradation)));
     let (boot, (effective, effective_seen)) = (dir.boot()?, watch::channel(None));
     tasks.spawn(offline::run(Arc::clone(&config), boot.is_new, wanted_seen.clone(), effective));
-    let member = membership::run(store.clone(), Arc::clone(&config), boot, lease, degradation_seen);
+    let votes = watch::Sender::default();
+    let observations = membership::Observations { degradation: degradation_seen, votes: votes.subscribe() };
+    if !config.systemd_user {
+        tasks.spawn(suspicion::run(votes));
+    }
+    let member = membership::run(store.clone(), Arc::clone(&config), boot, lease, observations);
     tasks.spawn(watchdog.supervise("membership", member));
     let mut admitted = lease_seen.clone();
     let follow = schedule::run(store.clone(), vault, config.machine_id, config.watches, wanted);

@@ -32,12 +32,9 @@ pub fn start(config: Config, manager: impl ServiceManager + 'static) -> Result<J
     let (lease, lease_seen) = watch::channel(None);
     let (wanted, wanted_seen) = watch::channel(None);
     let (states, states_seen) = watch::channel(None);
-    let (degradation, degradation_seen) = watch::channel(None);
-    let member = membership::run(store.clone(), Arc::clone(&config), dir.boot()?, lease, degradation_seen);
-    tasks.spawn(async move {
-        let _always_healthy = degradation;
-        member.await;
-    });
+    let (degradation, votes) = (watch::channel(None).1, watch::Sender::default().subscribe());
+    let observations = membership::Observations { degradation, votes };
+    tasks.spawn(membership::run(store.clone(), Arc::clone(&config), dir.boot()?, lease, observations));
     let vault = Vault::new(store.clone(), Arc::clone(&config));
     tasks.spawn(schedule::run(store.clone(), vault, config.machine_id, config.watches, wanted));
     tasks.spawn(reporter::run(store.clone(), config.machine_id, lease_seen, states_seen));

@@ -20,6 +20,9 @@ pub const DEFAULT_PAGE_LIMIT: u16 = 100;
 /// The default port of the machine API, which also serves this one.
 pub const MACHINE_API_PORT: u16 = 2387;
 
+/// The local socket of the machine API, for root only.
+pub const MACHINE_API_SOCKET: &str = "/run/proa/api.sock";
+
 /// A unit. Fields that are empty are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

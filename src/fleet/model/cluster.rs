@@ -136,6 +136,7 @@ impl Cluster {
             Key::Machine(machine) => {
                 let (record, problem) = read(entry);
                 // Garbage or not: the key says that the machine is alive.
+                self.forget_votes(machine);
                 self.machines.insert(machine, record);
                 problem
             }
@@ -190,7 +191,10 @@ impl Cluster {
             }
             Key::Schedule(machine, name) => self.set_placement(machine, name, None),
             Key::Pending(name) => drop(self.pending.remove(&name)),
-            Key::Machine(machine) => drop(self.machines.remove(&machine)),
+            Key::Machine(machine) => {
+                self.forget_votes(machine);
+                self.machines.remove(&machine);
+            }
             Key::Metadata(machine) => drop(self.metadata.remove(&machine)),
             Key::Cordon(machine) => drop(self.cordons.remove(&machine)),
             Key::State(name, machine) => remove_inner(&mut self.states, &name, &machine),

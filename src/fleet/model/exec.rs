@@ -4,6 +4,8 @@
 //! and the payload. fleetd connects them to [`SOCKET`], after a [`Frame::Unit`] of its own. The session
 //! ends when the request body does.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::api::UnitState;
@@ -32,6 +34,34 @@ pub struct Start {
     pub terminal: Option<[u16; 2]>,
 }
 
+/// A session that earlier releases lack. They refuse its frame, whereas they would ignore a new field of [`Start`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Session {
+    /// A command with further settings.
+    Command {
+        /// The command.
+        start: Start,
+        /// Additional variables.
+        environment: BTreeMap<String, String>,
+        /// The working directory, in place of the container's.
+        directory: Option<String>,
+    },
+    /// The streams of a one-off container, with a terminal of this size.
+    Attach(Option<[u16; 2]>),
+    /// A path in the container, as a tar archive on standard output.
+    Download(String),
+    /// A tar archive on standard input, whose entry `source` is copied to `target` in the container.
+    Upload {
+        /// A file name, optionally followed by `/.`.
+        source: String,
+        /// The path in the container.
+        target: String,
+    },
+    /// A TCP connection to this port of the container, on standard input and output.
+    Connect(u16),
+}
+
 /// A message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
@@ -51,6 +81,8 @@ pub enum Frame {
     Unit(UnitName),
     /// One frame of input has been passed to the command.
     Ack,
+    /// The client's first frame, in place of [`Frame::Start`].
+    Open(Session),
 }
 
 /// Bytes that are not a [`Frame`].
@@ -70,6 +102,7 @@ impl Frame {
             Self::Exit(status) => (5, vec![status]),
             Self::Unit(name) => (6, name.as_str().into()),
             Self::Ack => (7, Vec::new()),
+            Self::Open(session) => (8, serde_json::json!(session).to_string().into_bytes()),
         };
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         [&[kind][..], &length.to_be_bytes(), &payload].concat()
@@ -95,6 +128,7 @@ impl Frame {
             (5, &[status]) => Self::Exit(status),
             (6, _) => Self::Unit(String::from_utf8_lossy(payload).parse().map_err(|_| BadFrame)?),
             (7, []) => Self::Ack,
+            (8, _) => Self::Open(serde_json::from_slice(payload).map_err(|_| BadFrame)?),
             _ => return Err(BadFrame),
         };
         buffer.drain(..5 + length);
@@ -133,6 +167,7 @@ mod tests {
             Frame::Resize([300, 2]),
             Frame::Exit(7),
             Frame::Ack,
+            Frame::Open(Session::Connect(5432)),
         ];
         let (mut buffer, mut decoded) = (vec![], vec![]);
         for byte in frames.clone().map(Frame::encode).concat() {

@@ -27,6 +27,7 @@ use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};
 
 use crate::service::{is_default, records::CatalogKey, spec::Resources};
+use crate::suspicion::Votes;
 use crate::unit_file::{BadUnitHash, UnitHash};
 use crate::unit_name::{BadUnitName, UnitName};
 
@@ -173,6 +174,9 @@ pub struct MachineRecord {
     /// Present for a while after an unplanned reboot. Earlier releases ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The machines that it cannot reach. Earlier releases ignore it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unreachable: Votes,
 }
 
 /// The time since a machine came back from an unplanned reboot, by its own clock.

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use proa_base::url::{self, Address, HostPort, Url};
-use socket2::{Domain, SockAddr, SockFilter, SockRef, Type};
+use socket2::{Domain, SockAddr, SockRef, Type};
 use tokio::net::{TcpListener, UnixListener};
 
 use crate::Socket;
@@ -24,12 +24,13 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Drops TCP packets that have SYN and not ACK. Source: the kernel's
 /// `Documentation/networking/filter.rst`; a listener's filter sees packets from TCP's header on.
-const NO_FIRST_PACKETS: [SockFilter; 5] = [
-    SockFilter::new(0x30, 0, 0, 13),       // ldb [13], the flags
-    SockFilter::new(0x54, 0, 0, 0x12),     // and #(SYN | ACK)
-    SockFilter::new(0x15, 0, 1, 0x02),     // jeq #SYN, next, the one behind
-    SockFilter::new(0x06, 0, 0, 0),        // ret #0
-    SockFilter::new(0x06, 0, 0, u32::MAX), // ret #-1
+#[cfg(target_os = "linux")]
+const NO_FIRST_PACKETS: [socket2::SockFilter; 5] = [
+    socket2::SockFilter::new(0x30, 0, 0, 13),       // ldb [13], the flags
+    socket2::SockFilter::new(0x54, 0, 0, 0x12),     // and #(SYN | ACK)
+    socket2::SockFilter::new(0x15, 0, 1, 0x02),     // jeq #SYN, next, the one behind
+    socket2::SockFilter::new(0x06, 0, 0, 0),        // ret #0
+    socket2::SockFilter::new(0x06, 0, 0, u32::MAX), // ret #-1
 ];
 
 /// Where to listen.
@@ -195,8 +196,14 @@ impl Listener {
     /// knocks again after a second, when the port is closed or another has it.
     pub(super) fn refuse_newcomers(&mut self) {
         self.file = None;
-        let Kind::Tcp(listener) = &self.kind else { return };
-        let socket = SockRef::from(listener);
+        #[cfg(target_os = "linux")]
+        if let Kind::Tcp(listener) = &self.kind {
+            Self::drop_first_packets(&SockRef::from(listener));
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_first_packets(socket: &SockRef) {
         // Recent kernels require CAP_NET_ADMIN for a filter on a TCP socket. Binding to an interface that
         // does not exist needs no privilege: new connections are refused, and queued ones are unaffected.
         let unbind = |_| socket.bind_device_by_index_v4(std::num::NonZeroU32::new(i32::MAX.unsigned_abs()));

@@ -8,10 +8,12 @@ use std::{
 };
 
 use proa_base::{file, notify};
+use proa_fleet_model::suspicion::{self, Suspects};
 use proa_network_model::{
     VXLAN_INTERFACE, WIREGUARD_INTERFACE,
     floating::{Election, Role, Round, candidates, eligible},
     liveness::PROBE_INTERVAL,
+    mesh,
     protocol::{Interface, Request, Response},
     publish::Desired,
     readiness,
@@ -75,6 +77,8 @@ struct Daemon {
     handover: Handover,
     monitor: Monitor,
     pending: Vec<Pending>,
+    /// The contents of [`suspicion::FILE`].
+    suspects: Option<Suspects>,
     /// Whether `state` differs from the kernel's configuration.
     is_dirty: bool,
     rounds: u64,
@@ -126,6 +130,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
         monitor: Monitor::start(&config).context("open a socket for DNS probes")?,
         tunnels: Tunnels::default(),
         pending: Vec::new(),
+        suspects: None,
         is_dirty: true,
         rounds: 0,
         problem: None,
@@ -209,7 +214,7 @@ impl Daemon {
             while let Ok(call) = calls.try_recv() {
                 self.handle(call);
             }
-            for (sender, message) in std::mem::take(&mut self.peers.announcements) {
+            for (sender, message) in std::mem::take(&mut self.peers.mesh.announcements) {
                 self.is_dirty |= self.readiness.receive(&mut self.state, sender, &message);
             }
             self.read_records()?;
@@ -217,7 +222,8 @@ impl Daemon {
                 self.apply()?;
             }
             if self.ingress.is_settled() {
-                self.peers.confirm(&self.state);
+                let confirmations = self.peers.mesh.confirm(&self.state);
+                self.peers.send(confirmations);
                 self.respond();
             }
         }
@@ -259,7 +265,7 @@ impl Daemon {
         let records = self.store.cluster.borrow_and_update();
         let Some(cluster) = records.as_ref().filter(|_| records.has_changed()) else { return Ok(()) };
         if cluster.revision < self.state.cluster.revision {
-            self.peers.forget_confirmations();
+            self.peers.mesh.confirmations.forget();
         }
         self.state.cluster = cluster.clone();
         self.is_dirty = true;
@@ -278,8 +284,9 @@ impl Daemon {
     }
 
     fn round(&mut self) -> Result<(), Error> {
-        self.peers.probe(&self.state);
-        let unreachable = self.peers.liveness.unreachable();
+        let has_store = self.store.cluster.borrow().is_some();
+        self.peers.advance(&self.state, has_store);
+        let unreachable = self.peers.mesh.liveness.unreachable();
         for subnet in unreachable.symmetric_difference(&self.state.unreachable) {
             if let Some(machine) = self.state.cluster.subnets.get(subnet) {
                 let status = if unreachable.contains(subnet) { "unreachable" } else { "reachable again" };
@@ -288,24 +295,38 @@ impl Daemon {
             self.is_dirty = true;
         }
         self.state.unreachable = unreachable;
-        let lost = self.peers.liveness.lost();
+        let lost = self.peers.mesh.liveness.lost();
         self.is_dirty |= lost != self.state.lost;
         self.state.lost = lost;
-        self.is_dirty |= self.readiness.advance(&mut self.state, self.store.cluster.borrow().is_some());
-        self.peers.announce(&self.state);
+        self.is_dirty |= self.readiness.advance(&mut self.state, has_store);
+        self.save_suspects();
         self.is_dirty |= self.firewall.may_be_damaged();
         if !self.state.ports.in_use.is_empty() {
             self.is_dirty |= ports::update(&mut self.state).context("list the listening sockets")?;
         }
         if let Some(revision) = self.pending.iter().filter_map(|pending| pending.revision).max() {
-            self.peers.request(&self.state, revision);
+            let waited = self.pending.iter().map(|pending| pending.since.elapsed()).max();
+            self.request(revision, waited.unwrap_or_default());
         }
-        let has_store = self.store.cluster.borrow().is_some();
-        self.monitor.advance(&self.state, &mut self.ingress, self.peers.awaited.take(), has_store);
+        self.monitor.advance(&self.state, &mut self.ingress, self.peers.mesh.awaited.take(), has_store);
         self.elect()?;
         self.ingress.synchronize();
         self.rounds += 1;
         if self.rounds.is_multiple_of(REPAIR_ROUNDS) { self.repair() } else { Ok(()) }
+    }
+
+    /// Tells fleetd which machines have failed. A write that fails is repeated in the next round.
+    fn save_suspects(&mut self) {
+        let suspects = self.peers.mesh.liveness.suspects(&self.state);
+        if self.suspects.as_ref() != Some(&suspects) {
+            self.suspects =
+                file::replace(Path::new(suspicion::FILE), &json(&suspects)).ok().map(|()| suspects);
+        }
+    }
+
+    fn request(&mut self, revision: i64, waited: Duration) {
+        let requests = self.peers.mesh.request(&self.state, revision, waited);
+        self.peers.send(requests);
     }
 
     /// One round of the election for the floating IP.
@@ -315,7 +336,7 @@ impl Daemon {
         let packets = self.election.advance(&Round {
             fitness,
             is_drained: self.handover.advance(state, self.election.leaving_rounds()),
-            notice: self.peers.notice.take(),
+            notice: self.peers.mesh.notice.take(),
             rank: candidates(state).filter(|subnet| *subnet < state.subnet).count(),
             is_isolated: !state.peers.is_empty() && state.reachable().next().is_none(),
             ..arp.receive(state.floating.role)
@@ -367,7 +388,7 @@ impl Daemon {
         self.state.endpoints.retain(|unit, _| namespace::path(unit).is_ok_and(|path| path.exists()));
         self.is_dirty |= identity != self.identity || count != self.state.endpoints.len();
         self.identity = identity;
-        self.store.expired.send_replace(self.peers.liveness.expired());
+        self.store.expired.send_replace(self.peers.mesh.liveness.expired());
         let overlap = check_overlap(range).err().map(|error| error.to_string());
         let unusable = self.config.floating_ip.filter(|_| self.identity.lan.is_none()).map(|address| {
             format!("cannot use network.floating-ip={address}: expected an unused address on one of this machine's networks")
@@ -407,7 +428,7 @@ impl Daemon {
         let published =
             self.store.desired.send_replace(Desired { machine, subnet: Some(state.subnet), endpoints });
         if published.endpoints != state.endpoints {
-            self.peers.announce(state);
+            self.peers.send(mesh::announce(state));
         }
         let mut rotation = Rotation::choose(state);
         let routes = rotation.routes.clone();
@@ -438,16 +459,16 @@ impl Daemon {
     }
 
     /// Requests confirmations once the store has the change. Returns whether the wait is over.
-    fn advance(&self, pending: &mut Pending) -> bool {
+    fn advance(&mut self, pending: &mut Pending) -> bool {
         let Some(unit) = &pending.unit else { return true };
         if pending.revision.is_none() && self.state.is_published(unit) {
             pending.revision = Some(self.state.cluster.last_change);
-            self.peers.request(&self.state, self.state.cluster.last_change);
+            self.request(self.state.cluster.last_change, Duration::ZERO);
         }
         let (awaited, limit) = match pending.revision {
             None if self.store.cluster.borrow().is_none() => ("the store".to_owned(), STORE_TIMEOUT),
             None => ("the store".to_owned(), CONFIRMATION_TIMEOUT),
-            Some(revision) => match self.peers.lagging(&self.state, revision).next() {
+            Some(revision) => match self.peers.mesh.lagging(&self.state, revision) {
                 Some(subnet) => {
                     (format!("machine {}", self.state.cluster.subnets[&subnet].id), CONFIRMATION_TIMEOUT)
                 }

@@ -46,6 +46,7 @@ impl Identity {
             tags: Vec::new(),
             floating_ip: lan.as_ref().map(|lan| lan.address),
             ports_in_use: Default::default(),
+            supports_sparse: true,
         };
         machine.tags = keys.iter().flat_map(|keys| tags(keys, &machine)).collect();
         let locals = proa_base::net::locals().context("list the machine's addresses")?;

@@ -35,6 +35,7 @@ mod watchdog;
 use std::{io, process::Command};
 
 pub use daemon::run;
+pub use ingress::ADMIN_SOCKET as PROXY_SOCKET;
 
 const CONTROL_SOCKET: &str = "/run/netd/control.sock";
 const STATE_FILE: &str = "/run/netd/state.json";

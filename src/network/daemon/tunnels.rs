@@ -69,9 +69,7 @@ fn plan(state: &State, vxlan: u32, wireguard: Option<u32>) -> BTreeSet<Entry> {
         Entry::Route(vxlan, state.machine.range.services(), None),
     ]);
     // Keeps packets for these subnets off the default route. Other hosts may use the rest of the range.
-    let is_connected =
-        |subnet: &Subnet| state.peers.get(subnet).is_some_and(|it| it.destination(*subnet).is_some());
-    let unconnected = state.allocated_subnets().filter(|subnet| !is_connected(subnet));
+    let unconnected = state.allocated_subnets().filter(|subnet| !state.is_connected(*subnet));
     entries.extend(unconnected.map(|subnet| Entry::Route(vxlan, subnet.network(), None)));
     entries.extend(wireguard.map(|index| Entry::Address(index, state.subnet.wireguard())));
     for (subnet, tunnel) in &state.peers {

@@ -8,6 +8,7 @@
 //! ```
 
 pub mod addresses;
+pub mod confirmation;
 pub mod dns;
 pub mod drain;
 pub mod fitness;
@@ -15,6 +16,8 @@ pub mod floating;
 pub mod handover;
 pub mod health_check;
 pub mod liveness;
+pub mod mesh;
+pub mod message;
 pub mod nftables;
 pub mod policy;
 pub mod ports;

@@ -3,6 +3,7 @@
 //!
 //! A machine whose replicas have readiness checks sends the list of the ready ones to all others, after each
 //! change and with each round of probes. While announcements arrive, they take precedence over its records.
+//! In a large cluster, it sends the list only while its records are outdated, and to machines that ask for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use sha1::{Digest, Sha1};
 
 use crate::{
     range::{REPLICA_HOSTS, Subnet},
-    records::Endpoint,
+    records::{Endpoint, Endpoints},
     state::State,
 };
 
@@ -43,6 +44,29 @@ pub fn encode(state: &State) -> Option<Vec<u8>> {
     has_checks.then(|| ready.flat_map(|it| ReplicaId::of(it).0).take(MAX_BYTES).collect())
 }
 
+/// The ready ones of a machine's replicas; `None` if none has a readiness check.
+fn ready(endpoints: &Endpoints) -> Option<Announcement> {
+    let ready = endpoints.values().filter(|it| it.readiness == Some(true)).map(ReplicaId::of);
+    endpoints.values().any(|it| it.readiness.is_some()).then(|| ready.collect())
+}
+
+fn recorded(state: &State, subnet: Subnet) -> Option<Announcement> {
+    ready(state.cluster.endpoints_of(&state.cluster.subnets.get(&subnet)?.id))
+}
+
+/// Whether the records name other ready replicas than this machine has.
+pub fn is_unrecorded(state: &State) -> bool {
+    ready(&state.endpoints).unwrap_or_default() != recorded(state, state.subnet).unwrap_or_default()
+}
+
+/// The reachable machines whose last announcement or whose records may be outdated.
+pub fn uncertain(state: &State, is_store_current: bool) -> impl Iterator<Item = Subnet> {
+    state.reachable().filter(move |subnet| match state.announcements.get(subnet) {
+        Some(announced) => !is_store_current || *announced != recorded(state, *subnet).unwrap_or_default(),
+        None => !is_store_current && recorded(state, *subnet).is_some(),
+    })
+}
+
 /// The receiving side, which maintains [`State::announcements`]. Its methods return whether that has changed.
 #[derive(Debug, Default)]
 pub struct Receiver {
@@ -65,6 +89,11 @@ impl Receiver {
     /// because another may have become the primary. `is_store_current` tells whether the records are up to date.
     pub fn advance(&mut self, state: &mut State, is_store_current: bool) -> bool {
         let mut has_changed = false;
+        for subnet in &state.unreachable {
+            if !state.announcements.contains_key(subnet) && recorded(state, *subnet).is_some() {
+                state.announcements.insert(*subnet, Announcement::new());
+            }
+        }
         state.announcements.retain(|subnet, ready| {
             let rounds = self.silent_rounds.entry(*subnet).or_default();
             *rounds = rounds.saturating_add(1);

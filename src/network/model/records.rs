@@ -46,6 +46,9 @@ pub struct Machine {
     /// The published ports that it does not forward, because one of its programs listens on them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports_in_use: BTreeSet<Listener>,
+    /// Whether its release supports [`crate::liveness::Topology::Sparse`].
+    #[serde(default)]
+    pub supports_sparse: bool,
 }
 
 /// The part of fleetd's service record that netd reads.

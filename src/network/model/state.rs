@@ -128,6 +128,11 @@ impl State {
         others.copied().chain([self.subnet])
     }
 
+    /// Whether there is a tunnel to a machine.
+    pub fn is_connected(&self, subnet: Subnet) -> bool {
+        self.peers.get(&subnet).is_some_and(|tunnel| tunnel.destination(subnet).is_some())
+    }
+
     /// The other machines to which there is a tunnel.
     pub fn connected(&self) -> impl Iterator<Item = Subnet> {
         self.peers.iter().filter_map(|(subnet, tunnel)| tunnel.destination(*subnet).map(|_| *subnet))

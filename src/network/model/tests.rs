@@ -1,4 +1,5 @@
 mod firewall;
+mod mesh;
 mod readiness;
 mod serving;
 
@@ -34,6 +35,7 @@ fn machine(id: &str) -> Machine {
         tags: Vec::new(),
         floating_ip: None,
         ports_in_use: BTreeSet::new(),
+        supports_sparse: true,
     }
 }
 
@@ -203,10 +205,10 @@ fn a_rebooted_machine_joins_only_after_its_old_endpoints_are_gone() {
 
 #[test]
 fn a_silent_machine_leaves_rotation_in_3_s_and_later_loses_its_records() {
-    let mut cluster = two_replicas(Health::Healthy, Health::Healthy).cluster;
-    let mut liveness = Liveness::default();
+    let state = two_replicas(Health::Healthy, Health::Healthy);
+    let (mut cluster, mut liveness) = (state.cluster.clone(), Liveness::default());
     let mut wait = |seconds: u128| {
-        (0..seconds * 1000 / PROBE_INTERVAL.as_millis()).for_each(|_| liveness.probed([REMOTE].into_iter()));
+        (0..seconds * 1000 / PROBE_INTERVAL.as_millis()).for_each(|_| drop(liveness.advance(&state)));
         (liveness.unreachable().len(), liveness.expired().pop().map(|(_, expiry)| expiry))
     };
     assert_eq!([wait(2), wait(1)], [(0, None), (1, None)]);

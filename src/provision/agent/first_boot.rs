@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use proa_base::{cmdline::last, machine::key_file, settings::Program};
-use proa_boot::provisioning::{APPLIED, PENDING, Source, detect, is_enabled};
+use proa_boot::provisioning::{APPLIED, PENDING, Source, detect, is_enabled, keep_state};
 use proa_boot::reconfigure;
 use proa_config::{change::File, redact::redact};
 use proa_provision_model::{Config, Loaded};
@@ -20,7 +20,7 @@ use crate::record::{ERROR_FILE, Record, is_pending};
 use crate::settings::PROGRAM;
 use crate::source::{self, Document, Includes};
 use crate::system::{self, About, command_line, read_text, say, systemctl, wait_for};
-use crate::{Result, download, firewall, instance, rescue, storage};
+use crate::{Result, download, encryption, firewall, instance, rescue, storage};
 
 const JOB_FILE: &str = "/var/lib/proa/provision/job.json";
 const UNIT: &str = "provision.service";
@@ -63,7 +63,9 @@ pub fn run(programs: &[&Program]) -> Result {
     }
     system::remove(ERROR_FILE).and(system::remove(JOB_FILE)).unwrap_or_else(say);
     rescue::close().unwrap_or_else(say);
+    keep_state().unwrap_or_else(say);
     activate(&mut network).unwrap_or_else(say);
+    encryption::finish().unwrap_or_else(say);
     systemctl(&["daemon-reload"])?;
     start_default_target()
 }
@@ -71,11 +73,12 @@ pub fn run(programs: &[&Program]) -> Result {
 /// Lets the machine start without the user data that it has not applied.
 ///
 /// # Errors
-/// It is not waiting for any.
+/// It is not waiting for any, or the disk would stay unencrypted or without a recovery key.
 pub fn skip() -> Result {
     if !is_pending() {
         return Err(NOT_PENDING.into());
     }
+    encryption::check_skip(rescue::has_cluster_key())?;
     system::remove(PENDING).inspect(|()| say("skipped the user data"))
 }
 
@@ -111,16 +114,20 @@ fn attempt(programs: &[&Program], network: &mut Network, documents: &mut Vec<Doc
         download::inline_files(&mut config, max_download_bytes())?;
     }
     parameters::change(&config).validate(programs)?;
+    let encrypts = encryption::adapt(&mut config)?;
     let (text, key) = (parameters::text(&config)?, plan::new_key(&config)?);
+    let disk_keys = encrypts.then(|| encryption::prepare(&config, key.as_ref())).transpose()?;
     plan::files(&config, Path::new("/"))?;
     storage::check(&config.storage)?;
 
+    keep_state().about("cannot write to /var")?;
     system::save(JOB_FILE, &job)?;
-    storage::apply(&config.storage)?;
+    storage::apply(&config.storage, disk_keys.as_ref())?;
     let mounts = storage::mount(&config.storage)?;
     say("writing the configuration");
     let mut plan = plan::files(&config, Path::new("/"))?;
-    let mut record = Record { files: plan.files.keys().cloned().collect(), ..job.record };
+    let mut record =
+        Record { files: plan.files.keys().cloned().collect(), storage: config.storage.clone(), ..job.record };
     record.warnings.extend(plan.warnings.into_iter().chain(parameters::overridden(&config)));
     if text != read_text(parameters::FILE) {
         plan.files.insert(parameters::FILE.into(), Some(File::new(text, 0o600)));

@@ -4,6 +4,7 @@
 //! them before any daemon starts, and `proad` tries them on a running machine with [`live`].
 
 mod download;
+pub mod encryption;
 pub mod every_boot;
 mod firewall;
 pub mod first_boot;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use proa_base::settings::Program;
 use proa_config::change::{Change, MAX_FILES_BYTES, UserData};
-use proa_provision_model::{Config, Content, Disk, Filesystem, Loaded, Storage};
+use proa_provision_model::{Config, Disk, Filesystem, Loaded, Storage};
 
 use crate::record::{Record, is_pending};
 use crate::source::{self, Document, Includes, Role};
@@ -17,16 +17,6 @@ use crate::{Result, download, network, plan, system};
 pub fn load(file: &UserData, programs: &[&Program], includes: Includes) -> Result<Loaded> {
     let document = Document { role: Role::UserData, name: file.name.clone(), bytes: file.content.0.clone() };
     source::load(&[document], programs, includes)
-}
-
-/// The path of a file that contains the name or a static address of one machine.
-pub fn machine_specific_file(config: &Config) -> Option<&String> {
-    let is_specific = |path: &str, part: &Content| {
-        let Content::Inline(bytes) = part else { return false };
-        path == "/etc/hostname"
-            || (path.ends_with(".network") && String::from_utf8_lossy(&bytes.0).contains("\nAddress="))
-    };
-    Some(config.files.iter().find(|(path, entry)| entry.parts().iter().any(|it| is_specific(path, it)))?.0)
 }
 
 /// The change that applies `file` to this machine, and the warnings.
@@ -44,6 +34,9 @@ pub fn change(file: &UserData, programs: &[&Program]) -> Result<(Change, Vec<Str
         (load(file, programs, Includes::Download)?, Record::load());
     if plan::new_key(&config)?.is_some() {
         return Err("a running machine cannot take a cluster key from a file; use proactl auth enable".into());
+    }
+    if proa_boot::encryption::is_encrypted() {
+        config.encrypt_data_disks();
     }
     check_storage(&config, &record.storage)?;
     let interfaces = network::interfaces(&system::command_line());
@@ -69,7 +62,8 @@ fn check_storage(Config { storage, files, .. }: &Config, applied: &Storage) -> R
         .filesystems
         .iter()
         .filter(|it| applied.filesystems.iter().all(|old| filesystem(old) != filesystem(it)));
-    if let Some(device) = disks.chain(filesystems.map(|it| &it.device)).next() {
+    let volumes = storage.luks.iter().filter(|it| !applied.luks.contains(it)).map(|it| &it.device);
+    if let Some(device) = disks.chain(volumes).chain(filesystems.map(|it| &it.device)).next() {
         return Err(format!(
             "{device}: disks are partitioned and formatted only on the first boot, because that cannot be \
              reverted; prepare the disk with proactl exec, and keep only its mount in the file"

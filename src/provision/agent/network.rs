@@ -24,7 +24,7 @@ const SILENT_WAIT: Duration = Duration::from_secs(5);
 #[derive(PartialEq)]
 struct Setup {
     words: Vec<Word>,
-    files: BTreeMap<String, Vec<u8>>,
+    files: BTreeMap<String, String>,
     /// An adapter that is attached later needs a new setup.
     adapters: Vec<nic::Nic>,
 }
@@ -160,19 +160,24 @@ impl Setup {
         words.retain(|word| {
             word.key.split_once('.').is_none_or(|(namespace, _)| ["proa", "rd"].contains(&namespace))
         });
-        let files =
-            config.files.iter().filter(|(_, it)| !it.parts().is_empty()).filter_map(|(path, entry)| {
-                let name = path.strip_prefix(DIRECTORY)?.to_owned();
-                Some((name, entry.parts().iter().map(|it| it.bytes()).collect::<Option<Vec<_>>>()?.concat()))
-            });
-        Ok(Self { words, files: files.collect(), adapters: nic::list() })
+        Ok(Self { words, files: files(config), adapters: nic::list() })
     }
 
     fn write_files(&self, directory: &Path) -> Result {
-        self.files
-            .iter()
-            .try_for_each(|(name, bytes)| proa_base::file::replace(&directory.join(name), bytes).about(name))
+        self.files.iter().try_for_each(|(name, text)| {
+            proa_base::file::replace(&directory.join(name), text.as_bytes()).about(name)
+        })
     }
+}
+
+/// The inline files for systemd-networkd, by their path in its directory.
+pub fn files(config: &Config) -> BTreeMap<String, String> {
+    let files = config.files.iter().filter(|(_, it)| !it.parts().is_empty()).filter_map(|(path, entry)| {
+        let name = path.strip_prefix(DIRECTORY)?.to_owned();
+        let bytes = entry.parts().iter().map(|it| it.bytes()).collect::<Option<Vec<_>>>()?.concat();
+        Some((name, String::from_utf8_lossy(&bytes).into_owned()))
+    });
+    files.collect()
 }
 
 fn configured_interfaces() -> BTreeSet<String> {

@@ -27,6 +27,7 @@ pub fn open(documents: &[Document], programs: &[&Program], network: &mut Network
     let config = source::salvage(documents, programs, includes).config;
     let results = [
         admit_ssh_keys(&config.administrator_keys()),
+        crate::encryption::note_request(&config),
         config.key.as_ref().map_or(Ok(()), admit_cluster_key),
         network.start_unless_usable(&config),
     ];
@@ -71,6 +72,11 @@ fn admit_cluster_key(key: &SecretBytes) -> Result {
     systemctl(&["daemon-reload"])?;
     say("proactl can connect with an identity of the user data's cluster");
     systemctl(&["--no-block", "try-restart", "proad.service"])
+}
+
+/// Whether the machine has a cluster key, or would get one from [`keep_cluster_key`].
+pub fn has_cluster_key() -> bool {
+    key_file().exists() || Path::new(KEY_FILE).exists()
 }
 
 /// Makes the cluster key permanent, so that skipping the user data does not lock the operator out.

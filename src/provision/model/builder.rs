@@ -29,6 +29,8 @@ pub struct Builder<'a> {
     /// Devices that the file expects on the system disk and that will not exist.
     pub skipped_devices: BTreeSet<String>,
     pub content_bytes: usize,
+    /// Whether an input has `storage.luks`.
+    pub has_luks: bool,
 }
 
 /// Reads a host name, which may contain an address variable.

@@ -9,6 +9,7 @@ mod builder;
 mod cloud_config;
 mod config;
 mod encoding;
+mod encryption;
 mod files;
 mod ignition;
 mod loader;
@@ -34,6 +35,6 @@ pub use parameters::are_exclusive;
 pub use proa_compose::Diagnostic;
 pub use proa_fleet_model::service::container::SecretBytes;
 pub use remote::Remote;
-pub use storage::{Disk, Extent, Filesystem, Partition, Storage};
+pub use storage::{Disk, Extent, Filesystem, Luks, Partition, Storage};
 
 type Result<T = (), E = Diagnostic> = std::result::Result<T, E>;

@@ -1,5 +1,6 @@
 //! Kernel parameters and the cluster key, validated as `proactl config set` validates them.
 
+use proa_base::settings::checks::FALSE;
 use proa_config::change::Change;
 use proa_key::Keys;
 
@@ -57,6 +58,9 @@ impl Builder<'_> {
             .split_once('=')
             .map(|(_, it)| it.strip_prefix('"').and_then(|it| it.strip_suffix('"')).unwrap_or(it));
         match (key.as_str(), value) {
+            ("proa.encrypt", Some(value)) if self.has_luks && FALSE.contains(&value) => {
+                return Err(field.error("proa.encrypt=false conflicts with storage.luks"));
+            }
             ("proa.key", value) => return self.set_key(field, value.unwrap_or_default()),
             // As a parameter it is reserved, because a running member would lose its data.
             ("etcd.data-dir", Some(path)) => {

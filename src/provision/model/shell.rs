@@ -9,7 +9,7 @@ const BUILTINS: &str = "alias break builtin case cd command continue declare dis
 const PREFIXES: &str = "! { do elif else env exec if nohup sudo then time until while";
 /// Programs by which scripts decide whether a disk is blank.
 const DISK_PROBES: &str =
-    "cryptsetup dumpe2fs file gdisk lvs mountpoint parted pvdisplay pvs sgdisk vgs xfs_admin xfs_info";
+    "dumpe2fs file gdisk lvs mountpoint parted pvdisplay pvs sgdisk vgs xfs_admin xfs_info";
 
 fn is_in(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|it| it == word)

@@ -2,6 +2,7 @@
 
 use std::ops::{Not, RangeInclusive};
 
+pub(crate) use proa_config::encryption::is_uuid as is_guid;
 use serde::{Deserialize, Serialize};
 
 use crate::{Result, reader::Field};
@@ -13,6 +14,9 @@ pub struct Storage {
     /// Disks to partition with GPT.
     pub disks: Vec<Disk>,
 
+    /// Encrypted data disks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub luks: Vec<Luks>,
     /// File systems and swap areas.
     pub filesystems: Vec<Filesystem>,
 }
@@ -93,6 +97,31 @@ pub struct Filesystem {
     pub mount_options: Vec<String>,
 }
 
+/// A LUKS2 volume to create, or to reuse if the cluster key unlocks it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Luks {
+    /// Its name in `/dev/mapper`.
+    pub name: String,
+    /// The device.
+    pub device: String,
+    /// Format the device even if it holds data.
+    pub wipe: bool,
+    /// Format the device if its data has no known signature.
+    pub wipe_unknown: bool,
+    /// The header's label.
+    pub label: Option<String>,
+    /// The header's UUID.
+    pub uuid: Option<String>,
+}
+
+impl Luks {
+    /// The paths of the unlocked device.
+    pub fn paths(&self) -> [String; 2] {
+        ["/dev/mapper/", "/dev/disk/by-id/dm-name-"].map(|prefix| format!("{prefix}{}", self.name))
+    }
+}
+
 /// The warning about a disk at Docker's data directory.
 pub(crate) const DOCKER_DIRECTORY: &str = "nothing is stored in /var/lib/docker; to keep volumes on the disk, mount it at /var/lib/containers/storage/volumes";
 
@@ -117,6 +146,7 @@ impl Storage {
                 }));
             }
         }
+        lines.extend(self.luks.iter().filter(|it| it.wipe).map(|it| format!("It erases {}.", it.device)));
         for Filesystem { device, wipe, .. } in self.filesystems.iter().filter(|it| it.wipe || it.wipe_unknown)
         {
             let condition = if *wipe { "" } else { ", unless that has a known signature" };
@@ -155,11 +185,6 @@ pub(crate) fn label(field: &Field, format: &str) -> Result<Option<String>> {
 
 pub(crate) fn arguments(field: &Field) -> Result<Vec<String>> {
     Ok(field.lines()?.into_iter().map(str::to_owned).collect())
-}
-
-pub(crate) fn is_guid(text: &str) -> bool {
-    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
-        && text.bytes().all(|it| it == b'-' || it.is_ascii_hexdigit())
 }
 
 /// The device of a partition, or the disk itself for the number 0.

@@ -138,7 +138,25 @@ impl Slots {
 
     /// The partition that is mounted on `/var`.
     pub fn state(&self) -> Option<Partition> {
-        of_type(&self.table, layout::STATE_TYPE).into_iter().next()
+        [layout::STATE_TYPE, layout::ENCRYPTED_STATE_TYPE]
+            .into_iter()
+            .flat_map(|it| of_type(&self.table, it))
+            .next()
+    }
+
+    /// Whether the state partition has the encrypted type.
+    pub fn is_encrypted(&self) -> bool {
+        self.state().is_some_and(|it| it.type_guid == layout::ENCRYPTED_STATE_TYPE)
+    }
+
+    /// Gives the state partition the encrypted type and these attributes, atomically.
+    ///
+    /// # Errors
+    /// The table cannot be written.
+    pub fn mark_encrypted(&mut self, state: &Partition, attributes: u64) -> Result<(), SlotError> {
+        self.disk.perform(&self.table.retype(state.number, layout::ENCRYPTED_STATE_TYPE, attributes)?)?;
+        self.table = self.disk.table()?;
+        Ok(())
     }
 
     /// The partition that firmware starts from.

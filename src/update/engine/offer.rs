@@ -46,6 +46,8 @@ pub struct Offer {
     pub expected: Expected,
     /// Whether it is the difference to what runs.
     pub is_difference: bool,
+    /// Whether it can unlock an encrypted disk.
+    pub unlocks_luks2: bool,
 }
 
 /// What the server said.
@@ -247,7 +249,13 @@ impl Asker<'_> {
         let urls = urls.map_err(|error| policy(ErrorCode::ResponseInvalid, &error.to_string()))?;
         let expected = release.expected(payload, source_bytes);
         let version = release.version.as_str().to_owned();
-        Ok(Offer { version, urls, expected, is_difference: payload.from.is_some() })
+        Ok(Offer {
+            version,
+            urls,
+            expected,
+            is_difference: payload.from.is_some(),
+            unlocks_luks2: release.unlocks_luks2,
+        })
     }
 
     /// Seconds since 1970, and not before anything that is known to have been: a

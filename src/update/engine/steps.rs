@@ -133,6 +133,12 @@ impl Updater {
         self.keep()?;
         let offer = checked?;
         self.refuse_failed(&offer).await?;
+        if !offer.unlocks_luks2
+            && proa_update_disk::Slots::find(self.disk.clone())?.is_some_and(|it| it.is_encrypted())
+        {
+            let text = format!("version {} cannot unlock this machine's encrypted disk", offer.version);
+            return Err(Error::Policy { code: ErrorCode::IgnoredPolicy, text });
+        }
         if offer.expected.slot_bytes > passive.bytes {
             let text = format!(
                 "the release needs {} bytes, but the slot has only {}",

@@ -1,5 +1,6 @@
 //! SHA-256 hashes as values: made from bytes, written as hex.
 
+#[cfg_attr(not(target_arch = "x86_64"), path = "hash/no_pair.rs")]
 mod pair;
 pub mod running;
 pub mod salted;

@@ -5,7 +5,7 @@
 //! | 1      | `EFI-SYSTEM` | FAT: what firmware starts; `cmdline.txt`    |
 //! | 3      | `SLOT-A`     | a root file system (squashfs)               |
 //! | 4      | `SLOT-B`     | the other one, or nothing yet               |
-//! | 9      | `STATE`      | ext4, mounted on `/var`                     |
+//! | 9      | `STATE`      | ext4, optionally in LUKS2: `/var`           |
 //!
 //! Partitions are found by type, never by number or label: numbers and labels
 //! are for people. The numbers are those CoreOS used for the same things.
@@ -23,6 +23,16 @@ pub const SLOT_TYPE: Guid = Guid::from_text("5dfbf5f4-2848-4bac-aa5e-0d9a20b745a
 /// systemd's own generator mounts such a partition only when its GUID is made
 /// from the machine id, so it does not get in the way of `/init`.
 pub const STATE_TYPE: Guid = Guid::from_text("4d21b016-b534-45c2-a9fb-5c16e091fd2d");
+
+/// The type of the state partition once it is encrypted. A release that cannot unlock it finds no state
+/// partition, and so never runs e2fsck over the ciphertext.
+///
+/// Source: sfdisk, "Linux LUKS".
+pub const ENCRYPTED_STATE_TYPE: Guid = Guid::from_text("ca7d7ccb-63ed-4c53-861c-1742536059cc");
+
+/// The attribute of an encrypted state partition that is still being created, and so has no data. Only this
+/// permits formatting it: a missing header may be a damaged one.
+pub const ENCRYPTING: u64 = 1 << 48;
 
 /// Type of the EFI system partition.
 ///

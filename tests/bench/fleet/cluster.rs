@@ -13,7 +13,7 @@ use std::{
 };
 
 use proa_etcd_client::{
-    Client,
+    Client, Timeouts,
     api::{
         etcdserverpb::{PutRequest, RangeRequest},
         mvccpb::KeyValue,
@@ -26,6 +26,7 @@ use tokio::time::{sleep, sleep_until};
 
 use crate::{
     Args, Result,
+    daemons::{self, Progress},
     machine::{self, Machine},
     probes,
     server::{self, Servers},
@@ -35,6 +36,12 @@ pub const MEMBERS: usize = 3;
 /// Machines boot evenly over one heartbeat interval. Simultaneous heartbeats would be unrealistically cheap.
 const BOOT_PERIOD: Duration = Duration::from_millis(9600);
 const TIMEOUT: Duration = Duration::from_secs(240);
+
+/// A client with a machine's certificate.
+fn connect(store: &Servers) -> Result<Client> {
+    let timeouts = Timeouts { request: TIMEOUT, ..Timeouts::default() };
+    Ok(Client::with_tls(&store.urls, timeouts, probes::pass()?.into())?)
+}
 
 /// A cordoned fleetd process. It is killed when dropped.
 pub struct Fleetd {
@@ -53,7 +60,7 @@ impl Fleetd {
             value: "{}".into(),
             ..PutRequest::default()
         };
-        let client = Client::connect(&store.urls)?;
+        let client = connect(store)?;
         client.put(cordon).await?;
         let program = std::path::absolute(&server::ours().command[0])?.display().to_string();
         let process = Command::new(&program)
@@ -133,6 +140,7 @@ pub struct Cluster {
     pub client: Client,
     pub store: Servers,
     running: Arc<AtomicUsize>,
+    daemons: Vec<Arc<Progress>>,
     _units: TempDir,
 }
 
@@ -143,14 +151,17 @@ impl Cluster {
             product.command[0].clone_from(program);
         }
         let store = Servers::start(&product, MEMBERS, &args.data, &[]).await;
-        let client = Client::connect(&store.urls)?;
+        let client = connect(&store)?;
         let engine = Fleetd::start(&store, size + 1, &store.urls[0], &[]).await?;
         let api = Fleetd::start(&store, size + 2, &store.urls[1], &["--disable-engine"]).await?;
         wait_for_keys(&client, "engine/", 1).await?;
+        for number in (1..=size).filter(|_| !args.only_fleetd) {
+            daemons::register(&client, number).await?;
+        }
         // Like /run on a real machine, it is in memory.
         let units = tempfile::tempdir_in("/dev/shm")?;
-        let (status, began, mut machines) =
-            (probes::status_responder().await?, Instant::now(), BTreeMap::new());
+        let (status, began, mut machines, mut daemons) =
+            (probes::status_responder().await?, Instant::now(), BTreeMap::new(), Vec::new());
         for number in 1..=size {
             sleep_until((began + BOOT_PERIOD * number as u32 / size as u32).into()).await;
             let flags = [
@@ -160,19 +171,34 @@ impl Cluster {
                 format!("--advertise={status}"),
                 format!("--disable-engine={}", !args.all_candidates),
             ];
-            machines.insert(number, Machine::boot(number, units.path(), &flags)?);
+            let mut machine = Machine::boot(number, units.path(), &flags)?;
+            if !args.only_fleetd {
+                daemons.push(daemons::start(&mut machine)?);
+            }
+            machines.insert(number, machine);
         }
         wait_for_keys(&client, "machines/", size + 2).await?;
-        Ok(Self {
+        let cluster = Self {
             size,
             machines,
+            daemons,
             engine,
             api,
             running: probes::count_running(&client),
             client,
             store,
             _units: units,
-        })
+        };
+        until("the daemons to read their records", || daemons::have_loaded(&cluster.daemons)).await?;
+        Ok(cluster)
+    }
+
+    /// Waits until every netd knows this many healthy replicas, and returns that moment; `None` without netd.
+    pub async fn until_routed(&self, replicas: usize) -> Result<Option<Instant>> {
+        if self.daemons.is_empty() {
+            return Ok(None);
+        }
+        until("the endpoints", || daemons::know_replicas(&self.daemons, replicas)).await.map(Some)
     }
 
     pub fn running(&self) -> usize {
@@ -181,14 +207,8 @@ impl Cluster {
 
     /// Waits until exactly this many units run, and returns that moment.
     pub async fn until_running(&self, count: usize) -> Result<Instant> {
-        let began = Instant::now();
-        while self.running() != count {
-            if began.elapsed() > TIMEOUT {
-                return Err(format!("timed out with {} of {count} units running", self.running()).into());
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-        Ok(Instant::now())
+        let result = until("units", || self.running() == count).await;
+        result.map_err(|error| format!("{error}: {} of {count} run", self.running()).into())
     }
 
     /// Waits until nothing has been written for longer than a new replica is monitored.
@@ -219,6 +239,17 @@ impl Cluster {
         let now = self.cpu_s();
         std::array::from_fn(|index| now[index] - before[index])
     }
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) -> Result<Instant> {
+    let began = Instant::now();
+    while !condition() {
+        if began.elapsed() > TIMEOUT {
+            return Err(format!("timed out waiting for {what}").into());
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(Instant::now())
 }
 
 /// The registry's keys with this prefix.

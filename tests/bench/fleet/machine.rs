@@ -15,11 +15,17 @@ use proa_fleet_daemon::{
     simulation::{self, Error, ServiceManager, UnitStatus},
 };
 use proa_fleet_model::service::container::STATUS_PULLED;
-use tokio::{sync::Notify, task::JoinSet};
+use tokio::{
+    sync::{Notify, mpsc},
+    task::JoinSet,
+};
 
 /// Dropping it cuts the power.
 pub struct Machine {
-    _tasks: JoinSet<()>,
+    pub tasks: JoinSet<()>,
+    pub config: Config,
+    /// The names of the replicas that start, for a simulated netd.
+    pub started: Option<mpsc::UnboundedReceiver<String>>,
     stops: Arc<AtomicUsize>,
 }
 
@@ -37,9 +43,10 @@ impl Machine {
             format!("--units-directory={}", directory.display()),
             "--public-ip=127.0.0.1".to_owned(),
         ];
-        let stops = Arc::default();
-        let systemd = Systemd { directory, units: BTreeMap::new(), stops: Arc::clone(&stops) };
-        Ok(Self { _tasks: simulation::start(Config::load(&[&own, flags].concat())?, systemd)?, stops })
+        let (stops, (replicas, started)) = (Arc::default(), mpsc::unbounded_channel());
+        let systemd = Systemd { directory, units: BTreeMap::new(), stops: Arc::clone(&stops), replicas };
+        let config = Config::load(&[&own, flags].concat())?;
+        Ok(Self { tasks: simulation::start(config.clone(), systemd)?, config, started: Some(started), stops })
     }
 
     /// The number of times that the agent has stopped a unit.
@@ -53,6 +60,7 @@ struct Systemd {
     /// The active state and the substate of each linked unit.
     units: BTreeMap<String, (&'static str, &'static str)>,
     stops: Arc<AtomicUsize>,
+    replicas: mpsc::UnboundedSender<String>,
 }
 
 const DEAD: (&str, &str) = ("inactive", "dead");
@@ -96,7 +104,12 @@ impl ServiceManager for Systemd {
     async fn start(&mut self, name: &str) -> Result<(), Error> {
         let state = match std::fs::read_to_string(self.directory.join(name)) {
             Ok(file) if file.contains("fleet-container pull") => PULLED,
-            Ok(_) => ("active", "running"),
+            Ok(file) => {
+                if file.contains("fleet-container") {
+                    let _ = self.replicas.send(name.to_owned());
+                }
+                ("active", "running")
+            }
             Err(_) => ("failed", "failed"),
         };
         self.units.insert(name.to_owned(), state);

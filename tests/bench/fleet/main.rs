@@ -1,6 +1,7 @@
 //! Measures fleet with simulated machines. `docs/performance.md` describes the method.
 
 mod cluster;
+mod daemons;
 mod machine;
 mod probes;
 mod report;
@@ -12,7 +13,13 @@ mod scenarios;
 #[path = "../store/server.rs"]
 mod server;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{
+    fs::File,
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
+    path::PathBuf,
+    process::{Command, ExitCode},
+};
 
 use cluster::Cluster;
 use report::Report;
@@ -30,8 +37,8 @@ const ROWS: &str = "submit,one,idle,lists,queries,loss,failover,outage,rollout";
 /// Measure fleet with the proa binary beside this one, or the one in PROA_BIN. Fails if a limit is exceeded.
 #[derive(argh::FromArgs)]
 struct Args {
-    /// comma-separated cluster sizes, each a multiple of 20 (default: 100,1000,5000)
-    #[argh(option, default = r#""100,1000,5000".to_owned()"#)]
+    /// comma-separated cluster sizes, each a multiple of 20 (default: 100,1000)
+    #[argh(option, default = r#""100,1000".to_owned()"#)]
     machines: String,
     /// comma-separated rows: submit (always measured), one, idle, lists, queries, loss, failover, outage, rollout
     #[argh(option, default = "ROWS.to_owned()")]
@@ -39,6 +46,9 @@ struct Args {
     /// let the simulated machines campaign for the engine's lease too
     #[argh(switch)]
     all_candidates: bool,
+    /// leave out the load of netd, proad and locksmithd, to measure the scheduler with more machines
+    #[argh(switch)]
+    only_fleetd: bool,
     /// another proa binary for the store's members
     #[argh(option)]
     store: Option<String>,
@@ -67,6 +77,7 @@ fn run(mut args: Args) -> Result {
     let sizes = sizes.ok_or("--machines: expected multiples of 20 up to 10000")?;
     args.data = args.data.canonicalize().map_err(|error| format!("--data: {error}"))?;
     raise_file_limit();
+    let _key = generate_key()?;
     let mut report = Report::default();
     let result = sizes.into_iter().try_for_each(|size| {
         tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?.block_on(
@@ -108,7 +119,21 @@ async fn measure(size: usize, args: &Args, report: &mut Report) -> Result {
     Ok(())
 }
 
-/// Each machine has a connection to its member, and one to each of the others after an outage.
+/// Gives a new cluster key to this process and its children, which then use TLS.
+fn generate_key() -> Result<tempfile::TempDir> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("key");
+    let output = Command::new(&server::ours().command[0]).args(["proa-key", "generate"]).output()?;
+    if !output.status.success() {
+        return Err(format!("proa-key generate: {}", String::from_utf8_lossy(&output.stderr)).into());
+    }
+    File::options().write(true).create_new(true).mode(0o600).open(&file)?.write_all(&output.stdout)?;
+    // SAFETY: no other thread exists yet.
+    unsafe { std::env::set_var("PROA_KEY_FILE", file) };
+    Ok(directory)
+}
+
+/// Each daemon has a connection to its member, and one to each of the others after an outage.
 fn raise_file_limit() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is valid during both calls.

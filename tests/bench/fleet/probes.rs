@@ -11,11 +11,15 @@ use std::{
 
 use futures_util::StreamExt;
 use proa_etcd_client::{Client, WatchItem, prefix_range};
+use proa_fleet_daemon::http;
 use proa_fleet_model::registry::PREFIX;
+use proa_net::tls::{Door, Pass};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
+
+use crate::Result;
 
 /// Counts the units that the registry reports as running.
 pub fn count_running(client: &Client) -> Arc<AtomicUsize> {
@@ -80,11 +84,15 @@ async fn relay(
 }
 
 /// Answers `fleetctl status` for all simulated machines. A real one runs `systemctl`, without the store.
-pub async fn status_responder() -> io::Result<String> {
-    serve(|mut stream| async move {
-        let mut lines = BufReader::new(&mut stream).lines();
-        while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 7\r\n\r\nactive\n").await
-    })
-    .await
+pub async fn status_responder() -> Result<String> {
+    let listener = TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await?;
+    let (address, tls) = (listener.local_addr()?.to_string(), Door::of(&pass()?)?.into());
+    let respond = |_| async { hyper::Response::new(http::full("active\n")) };
+    tokio::spawn(http::serve(listener.into(), Some(tls), std::future::pending(), respond));
+    Ok(address)
+}
+
+/// The credentials that all machines share.
+pub fn pass() -> Result<Pass> {
+    Ok(Pass::of_machine()?.ok_or("the cluster key is missing")?)
 }

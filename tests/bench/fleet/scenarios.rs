@@ -57,6 +57,9 @@ pub async fn submit(cluster: &Cluster, report: &mut Report) -> Result {
         cluster.until_running(size * 10)
     )?;
     report.add("Submit all, until all run (s)", (running - began).as_secs_f64(), Limit::AtMost(15.0));
+    if let Some(routed) = cluster.until_routed(size * 5).await? {
+        report.add("Submit all, until every netd knows (s)", (routed - began).as_secs_f64(), Limit::None);
+    }
     for (part, cpu_s) in ["engine", "API", "store", "all agents"].into_iter().zip(cluster.cpu_s_since(before))
     {
         report.add(&format!("Submit all: CPU of {part} (s)"), cpu_s, Limit::None);

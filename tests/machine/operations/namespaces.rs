@@ -125,8 +125,10 @@ fn services_survive_a_new_key_and_the_loss_of_all_disks() {
     site.machines[2].boot(&site.place.network);
     site.machines[2].wait_for("systemctl is-active proad");
     site.operator.expect("proactl status -m $M3", "unreachable");
-    site.operator.run("proactl key readmit --yes --key-file key.txt 10.99.0.3");
+    let readmit = "proactl key readmit --yes --key-file key.txt 10.99.0.3";
+    site.operator.expect(readmit, "rejoins the cluster");
     wait_until_healthy(&site.operator, 3);
+    site.operator.expect(readmit, "already has the current key");
 
     site.boot(4, LAN, "--key-file key.txt");
     wait_until_healthy(&site.operator, 3);

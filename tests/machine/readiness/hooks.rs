@@ -9,8 +9,8 @@ const SERVICE: &str = r#"
     deploy: {update_config: {monitor: 1s}}
     command: httpd -f -h /www
     user: "7"
-    healthcheck: {test: 'test -e /tmp/started && timeout 1 sleep 0.4', interval: 100ms, timeout: 2s, retries: 1, start_period: 1m}
-    x-proa: {readiness: {test: 'timeout 1 sleep 0.4', interval: 100ms, timeout: 2s, retries: 1}}
+    healthcheck: {test: 'test -e /tmp/started && timeout 6 sleep 0.4', interval: 100ms, timeout: 7s, retries: 1, start_period: 1m}
+    x-proa: {readiness: {test: 'timeout 6 sleep 0.4', interval: 100ms, timeout: 7s, retries: 1}}
     post_start:
       - command: [sh, -c, 'echo "first: $$(id -u) $$PWD $$TEXT"; touch /tmp/started']
         working_dir: /www
@@ -60,7 +60,7 @@ fn a_freeze_suspends_checks_and_delays_a_stop(machine: &Machine) {
     let file = machine.ask("find /sys/fs/cgroup -path '*/shop-web@1.service*/libpod-*/cgroup.freeze'");
     let (file, before) = (file.trim(), log(machine));
     // The freeze outlasts the timeouts of the checks and of their commands.
-    machine.ask(&format!("echo 1 >'{file}'; sleep 3; echo 0 >'{file}'; sleep 1.5"));
+    machine.ask(&format!("echo 1 >'{file}'; sleep 8; echo 0 >'{file}'; sleep 1.5"));
     assert_eq!(log(machine), before);
 
     machine.ask(&format!("echo 1 >'{file}'; systemctl stop --no-block shop-web@1"));

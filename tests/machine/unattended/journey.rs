@@ -8,6 +8,7 @@ use proa_test_support::page::script;
 use proa_test_support::prerequisites::image_dir;
 use proa_test_support::publisher::Publisher;
 use proa_test_support::traffic;
+
 use socket2::{Domain, Socket, Type};
 
 use super::INSTALLED;
@@ -48,7 +49,7 @@ fn machines_install_themselves_serve_the_demo_encrypted_and_update_without_a_fai
     assert!(counted > 0 && visits(&after).unwrap() > before + counted, "{before} + {counted}: {after}");
 }
 
-fn visits(page: &str) -> Option<usize> {
+pub fn visits(page: &str) -> Option<usize> {
     page.split_once("Visits: ")?.1.split_once('<')?.0.parse().ok()
 }
 

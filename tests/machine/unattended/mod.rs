@@ -1,13 +1,13 @@
 //! Installation without a console: from the network, the ISO and the qcow2 image (`make media`).
 
 mod connections;
-mod journey;
-mod site;
+pub mod journey;
+pub mod site;
 
 use proa_test_support::console::{Machine, UEFI};
 use site::{CDROM, Site};
 
-const INSTALLED: &str = "installed Proa on";
+pub const INSTALLED: &str = "installed Proa on";
 
 #[test]
 #[ignore = "long: make provisioning"]

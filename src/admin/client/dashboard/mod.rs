@@ -71,7 +71,7 @@ pub async fn serve(cluster: Cluster, name: String, port: u16, opened: impl FnOnc
     let respond = move |request| Arc::clone(&server).respond(request);
     tokio::join!(
         poll::run(&dashboard),
-        proa_fleet_daemon::http::serve(listener.into(), None, std::future::pending(), respond)
+        proa_fleet_client::http::serve(listener.into(), None, std::future::pending(), respond)
     );
     Ok(())
 }
@@ -117,7 +117,7 @@ impl Dashboard {
         match path.split('/').collect::<Vec<_>>()[..] {
             ["", "api", "state", known] => Ok(self.next_state(known.parse().unwrap_or(0)).await),
             ["", "api", "logs", unit] => {
-                let unit = component(&proa_fleet_daemon::decode(unit)?);
+                let unit = component(&proa_fleet_client::decode(unit)?);
                 let response = self
                     .cluster
                     .any()
@@ -145,6 +145,7 @@ impl Dashboard {
         wire::json(&json!({
             "version": version, "name": self.name, "error": error, "findings": diagnose(observation),
             "machines": observation.machines, "view": observation.view,
+            "backups": observation.backups,
         }))
     }
 }

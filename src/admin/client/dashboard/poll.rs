@@ -73,8 +73,9 @@ async fn follow_machines(dashboard: &Dashboard) {
         };
         let (alive, pause) =
             (observe::alive(&reports), STATUS_INTERVAL.max(PAUSE_PER_MACHINE * reports.len() as u32));
+        let backups = cluster.any().get(Route::BackupStatus, "").await.ok();
         update(dashboard, |state| {
-            state.observation.machines = reports;
+            (state.observation.machines, state.observation.backups) = (reports, backups);
             state.observation.identity_expiry_unix_s = cluster.identity().and_then(identity::expiry);
         });
         if Instant::now() >= next_check {

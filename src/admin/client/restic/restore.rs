@@ -266,7 +266,7 @@ impl<'a> Backups<'a> {
                 "Continue the backups at {}. If the original cluster still runs, pass --no-backups.",
                 target.location
             ),
-            Afterwards::Stop => "Leave the restored cluster without a backup target.".into(),
+            Afterwards::Stop => "Leave the restored cluster without a backup target and alerts.".into(),
         });
         let file = Temporary(std::env::temp_dir().join(format!("proa-{}.db", random_id()?)));
         let body = super::open(cluster.any(), &Request::Download(origin.clone())).await?;
@@ -282,9 +282,19 @@ impl<'a> Backups<'a> {
             Afterwards::Continue => {
                 call::<Vec<String>>(cluster.any(), &Request::Set(setup.clone())).await.map(drop)
             }
-            Afterwards::Stop => call(cluster.any(), &Request::Remove).await,
+            Afterwards::Stop => {
+                // A copy's heartbeats would hide an outage of the original.
+                crate::alerts::remove(cluster).await?;
+                call(cluster.any(), &Request::Remove).await
+            }
         };
-        let restore = Restore { manifest, key: self.key, wrapping_keys: catalog.wrapping_keys, notes };
+        let restore = Restore {
+            manifest,
+            key: self.key,
+            wrapping_keys: catalog.wrapping_keys,
+            notes,
+            images: catalog.has_images.then_some(origin),
+        };
         recovery::replace_store(cluster, observe::all(cluster).await?, restore, consent, adopt_target).await
     }
 }

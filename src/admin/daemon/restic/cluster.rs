@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use proa_admin_client::{About, Result, observe};
 use proa_admin_model::restic::records::{Catalog, Record};
 use proa_admin_model::restic::{
-    CATALOG_FILE, CLUSTER, FORMAT, PASSWORD_FILE, STORE_FILE, plan, settings_file,
+    CATALOG_FILE, CLUSTER, FORMAT, IMAGES_DIRECTORY, PASSWORD_FILE, STORE_FILE, api::Origin, plan,
+    settings_file,
 };
 use proa_admin_model::{config::Change, inventory::Machine, route::Route};
 use proa_base::secret::SecretBytes;
@@ -20,7 +21,8 @@ use super::{Cause, Job, WORK_DIRECTORY, locks, now_unix_s, records};
 use crate::daemon::{Daemon, connect_locally};
 use crate::system::save;
 use crate::volumes::execute;
-use crate::{backups, keys};
+use crate::{backups, images, keys};
+use proa_fleet_container::images::blobs::Scratch;
 
 /// The password that a cluster key is: the first line of its file.
 pub fn password(key: &ClusterKey) -> SecretBytes {
@@ -70,6 +72,7 @@ impl Job<'_> {
             wrapping_keys: keys::wrapping_keys(self.daemon)?,
             records: records::overview(self.daemon).await?.records,
             machines: save_settings(repository, &directory).await?,
+            has_images: images::upkeep::link_all(self.daemon, directory.join(IMAGES_DIRECTORY)).await?,
         };
         save(directory.join(CATALOG_FILE), &catalog).await?;
         tokio::fs::write(directory.join(PASSWORD_FILE), [&catalog.password.0[..], b"\n"].concat()).await?;
@@ -77,6 +80,16 @@ impl Job<'_> {
         let (saved, content) = (repository.save(&files).await?, (key.cluster(), content.1));
         self.succeed(CLUSTER, &saved, |it| it.content = Some(content.clone())).await
     }
+}
+
+/// Copies the images of a snapshot to this machine.
+pub async fn restore_images(origin: Origin) -> Result {
+    let (session, scratch) =
+        (Session::reading(origin.access)?, images::transfer::execute(Scratch::new).await?);
+    let (include, target) =
+        (format!("--include=/{IMAGES_DIRECTORY}"), format!("--target={}", scratch.0.display()));
+    session.repository(CLUSTER).read(&["restore", &include, &target, &origin.snapshot.id]).await?;
+    images::upkeep::adopt_all(scratch.0.join(IMAGES_DIRECTORY)).await
 }
 
 /// Writes each machine's settings, and returns the machines. One that is down keeps those of the previous backup.

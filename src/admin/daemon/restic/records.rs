@@ -6,16 +6,12 @@
 //! | `records/<target's ID>/<repository>` | [`Record`] |
 //! | `locks/<repository>` | the ID of the machine that writes to it, under a lease |
 
-use std::sync::Arc;
-
 use proa_admin_client::{About, Result};
 use proa_admin_model::restic::records::{self as model, Overview, Record, Settings};
 use proa_admin_model::restic::{destination, plan, target::Access};
-use proa_fleet_daemon::Vault;
 use proa_fleet_daemon::store::{Changes, Store};
 use proa_fleet_model::registry::{Entry, PREFIX};
 use proa_fleet_model::service::backup::TARGET_SECRET;
-use proa_fleet_model::service::records::{CatalogKey, SecretRecord};
 use proa_fleet_model::service::volumes::inventory;
 use proa_fleet_model::txn::{Guard, Op, Txn};
 
@@ -64,14 +60,8 @@ pub async fn write_settings(daemon: &Daemon, settings: Option<&Settings>) -> Res
 
 /// The content of the target's secret, whichever target it belongs to.
 pub async fn secret(daemon: &Daemon) -> Result<Option<Access>> {
-    let fleet = daemon.fleet()?;
-    let Some(entry) = fleet.registry.get(&CatalogKey::Secret(TARGET_SECRET.parse()?).into()).await? else {
-        return Ok(None);
-    };
-    let record: SecretRecord = serde_json::from_slice(&entry.value)?;
-    let value = Vault::new(fleet.registry.clone(), Arc::new(fleet.config.clone())).open(&record.id).await;
     // serde's message could quote a credential.
-    Ok(serde_json::from_slice(&value.about(format!("cannot read the secret {TARGET_SECRET}"))?).ok())
+    Ok(daemon.secret(TARGET_SECRET).await?.and_then(|value| serde_json::from_slice(&value).ok()))
 }
 
 pub async fn access(daemon: &Daemon, settings: &Settings) -> Result<Access> {

@@ -55,6 +55,7 @@ async fn run(daemon: &Daemon, request: Request) -> Result<Value> {
             .repository(&repository)
             .read_json(&["dump", &snapshot.id, &file])
             .await?),
+        Request::Images(origin) => to_value(super::cluster::restore_images(origin).await?),
         Request::Stage(origin, id, index) => to_value(volumes::stage(origin, id, index).await?),
         Request::Import(origin, source) => {
             to_value(crate::volumes::import(&source, volumes::stage(origin, job::LOCAL, 0)).await?)

@@ -1,9 +1,13 @@
 //! Findings about units, services, certificates and OS rollouts.
 
-use proa_fleet_model::service::{certificates::ACME_PREFIX, records::Waiting, status::State};
+use proa_fleet_model::service::{
+    certificates::ACME_PREFIX,
+    records::Waiting,
+    status::{ServiceStatus, State},
+};
 
-use super::Findings;
-use crate::{age, view::View};
+use super::{Findings, Observation, list};
+use crate::{age, images::MIN_COPIES, status::reachable, view::View};
 
 /// The default drain timeout and boot deadline together, and ten minutes for the firmware.
 const STUCK_LOCK_S: u64 = 1800;
@@ -16,63 +20,103 @@ pub(super) fn check(view: &View, now_unix_s: u64, findings: &mut Findings) {
             "point its DNS record at the cluster, open port 80 and run fleetctl retry-certificate {host}, or store \
              your own with fleetctl secret set certificate.NAME FILE"
         );
-        findings.warning("missing-certificate", format!("{host} has no valid certificate ({state})"), remedy);
+        findings.about([host], |it| {
+            it.warning("missing-certificate", format!("{host} has no valid certificate ({state})"), remedy)
+        });
     }
     for (name, (start, end)) in &view.certificates {
         let subject = format!("the HTTPS certificate {name}");
         if !name.starts_with(ACME_PREFIX) {
-            findings.expiry(
-                &subject,
-                *end,
-                now_unix_s,
-                &format!("replace it with fleetctl secret set {name} FILE"),
-            );
+            let remedy = format!("replace it with fleetctl secret set {name} FILE");
+            findings.about([name], |it| it.expiry(&subject, *end, now_unix_s, &remedy));
         } else if end.saturating_sub(now_unix_s) < end.saturating_sub(*start) / 6 {
             // Half of the renewal period has passed.
-            findings.expiry(&subject, *end, now_unix_s, "fleetctl list-routes shows why it was not renewed");
+            findings.about([name], |it| {
+                it.expiry(&subject, *end, now_unix_s, "fleetctl list-routes shows why it was not renewed")
+            });
         }
     }
 }
 
+const PLACEMENT_REMEDY: &str = "add or uncordon a suitable machine, or change the constraints";
+
 fn workloads(view: &View, findings: &mut Findings) {
-    let remedy = "add or uncordon a suitable machine, or change the constraints";
     for (unit, reason) in &view.unschedulable {
-        findings.error("unschedulable", format!("unit {unit} cannot be scheduled: {reason}"), remedy);
+        findings.about([unit], |it| {
+            it.error("unschedulable", format!("unit {unit} cannot be scheduled: {reason}"), PLACEMENT_REMEDY)
+        });
     }
-    for service in &view.services {
-        let name = &service.name;
-        if let Some(Waiting::Placement(reason)) = &service.waiting {
-            let mut own =
-                view.volumes.iter().filter(|it| !it.per_machine && it.users.contains(&name.to_string()));
-            let remedy = match own.any(|volume| view.machines.iter().all(|it| it.id != volume.machine)) {
-                true => {
-                    "start that machine, or restore the data with proactl backup restore --lost MACHINE, or with \
-                     proactl volume import --to MACHINE EXPORT"
-                }
-                false if view.volumes.iter().any(|it| it.users.contains(&name.to_string())) => {
-                    "see fleetctl list-volumes and proactl volume status"
-                }
-                false => remedy,
-            };
-            findings.error("unschedulable", format!("service {name} cannot be scheduled: {reason}"), remedy);
-        }
-        if service.state == State::Degraded {
-            let cause = format!("service {name} has {} of {} replicas ready", service.ready, service.desired);
-            let report = if service.ready == 0 { Findings::error } else { Findings::warning };
-            report(findings, "degraded-service", cause, format!("read fleetctl journal {name}"));
-        }
-        if let Some(failure) = service.failure.as_ref().filter(|_| service.state == State::Failed) {
-            let remedy = format!("read fleetctl journal {name}, and deploy a fix with fleetctl up");
-            findings.error("failed-deploy", format!("service {name} failed: {}", failure.reason), remedy);
-        }
+    for service in view.services.iter().filter(|it| !it.one_off) {
+        findings.about([&service.name], |findings| check_service(view, service, findings));
     }
     for unit in view.units.iter().filter(|unit| unit.systemd_active_state == "failed") {
+        let service =
+            view.services.iter().find(|it| it.replicas.iter().any(|it| it.unit.as_str() == unit.name));
         let cause = format!("unit {} has failed on machine {:.8}", unit.name, unit.machine_id);
-        findings.error(
-            "failed-unit",
-            cause,
-            format!("read fleetctl journal {0}, then run fleetctl restart {0}", unit.name),
+        let remedy = format!("read fleetctl journal {0}, then run fleetctl restart {0}", unit.name);
+        if service.is_none_or(|it| !it.one_off) {
+            findings.about([service.map_or(unit.name.as_str(), |it| it.name.as_str())], |it| {
+                it.error("failed-unit", cause, remedy)
+            });
+        }
+    }
+}
+
+fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) {
+    let name = &service.name;
+    if let Some(Waiting::Placement(reason)) = &service.waiting {
+        let mut own =
+            view.volumes.iter().filter(|it| !it.per_machine && it.users.contains(&name.to_string()));
+        let remedy = match own.any(|volume| view.machines.iter().all(|it| it.id != volume.machine)) {
+            true => {
+                "start that machine, or restore the data with proactl backup restore --lost MACHINE, or with \
+                 proactl volume import --to MACHINE EXPORT"
+            }
+            false if view.volumes.iter().any(|it| it.users.contains(&name.to_string())) => {
+                "see fleetctl list-volumes and proactl volume status"
+            }
+            false => PLACEMENT_REMEDY,
+        };
+        findings.error("unschedulable", format!("service {name} cannot be scheduled: {reason}"), remedy);
+    }
+    if service.state == State::Degraded {
+        let cause = format!("service {name} has {} of {} replicas ready", service.ready, service.desired);
+        let report = if service.ready == 0 { Findings::error } else { Findings::warning };
+        report(findings, "degraded-service", cause, format!("read fleetctl journal {name}"));
+    }
+    if let Some(failure) = service.failure.as_ref().filter(|_| service.state == State::Failed) {
+        let remedy = format!("read fleetctl journal {name}, and deploy a fix with fleetctl up");
+        findings.error("failed-deploy", format!("service {name} failed: {}", failure.reason), remedy);
+    }
+    if service.stopped {
+        let remedy = format!("run fleetctl start {name}, or fleetctl scale {name}=0 if it is to stay down");
+        findings.warning("stopped-service", format!("service {name} was stopped"), remedy);
+    }
+    if service.exited {
+        let remedy = format!(
+            "run fleetctl start {name}; set restart: always, or restart: \"no\" if it is meant to exit"
         );
+        findings.error("stopped-service", format!("service {name} has exited with status 0"), remedy);
+    }
+    if let Some(failure) = service.runs.as_ref().and_then(|it| it.failure.as_ref()) {
+        let remedy = format!("read fleetctl logs {name}, and run it again with fleetctl start {name}");
+        findings.error(
+            "failed-job",
+            format!("the last run of {name} has failed: {}", failure.reason),
+            remedy,
+        );
+    }
+}
+
+pub(super) fn images(observation: &Observation, findings: &mut Findings) {
+    let capable = reachable(&observation.machines).filter(|(it, _)| it.has_images).count();
+    let exposed =
+        observation.images.iter().filter(|it| it.is_needed() && it.copies < MIN_COPIES.min(capable));
+    if let Some(names) =
+        list(exposed.map(|it| format!("{}:{:.12} ({} left)", it.image.repository, it.id, it.copies)))
+    {
+        let remedy = "start the machines that are down, free space with proactl disk prune, or deploy again with fleetctl up";
+        findings.warning("missing-image-copies", format!("too few machines have the image {names}"), remedy);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Findings, Observation, list, unauthenticated};
 use crate::age;
-use crate::status::{Checks, Status, reachable, unreachable};
+use crate::status::{Checks, Status, reachable};
 
 /// etcd warns about its peers' clocks at the same difference.
 const MAX_SKEW_MS: i64 = 1000;
@@ -18,7 +18,8 @@ const RECENT_HANG_S: u64 = 900;
 
 pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     let machines = reachable(&observation.machines);
-    let (down, outdated): (Vec<_>, Vec<_>) = unreachable(&observation.machines).partition(|it| it.has_api());
+    let silent = observation.machines.iter().filter(|it| it.status.is_none() && it.locked.is_none());
+    let (down, outdated): (Vec<_>, Vec<_>) = silent.map(|it| &it.machine).partition(|it| it.has_api());
     if let Some(names) = list(outdated.iter().map(|machine| &machine.name)) {
         let cause = format!("the release on {names} has no machine API, so doctor cannot check it");
         findings.warning("version-skew", cause, "update it from a separate update server (omahad)");
@@ -26,7 +27,9 @@ pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     if let Some(names) = list(down.iter().map(|machine| &machine.name)) {
         let remedy = "proactl status shows the error; start the machine, run proactl key readmit if it missed a key \
              rotation, or remove it with proactl retire -m MACHINE";
-        findings.error("unreachable-machine", format!("no response from {names}"), remedy);
+        findings.about(down.iter().map(|it| &it.name), |it| {
+            it.error("unreachable-machine", format!("no response from {names}"), remedy)
+        });
     }
     let open = list(machines.clone().filter(|(_, status)| status.is_open).map(|(machine, _)| &machine.name));
     findings.0.extend(open.as_deref().map(unauthenticated));
@@ -58,11 +61,13 @@ pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     }
     clocks(observation, findings);
     for (machine, status) in machines {
-        health(&machine.name, status, observation, findings);
-        if let Some(checks) = observation.checks.get(&machine.id) {
-            probes(&machine.name, checks, observation, findings);
-            super::firewall::check(&machine.name, checks, findings);
-        }
+        findings.about([&machine.name], |findings| {
+            health(&machine.name, status, observation, findings);
+            if let Some(checks) = observation.checks.get(&machine.id) {
+                probes(&machine.name, checks, observation, findings);
+                super::firewall::check(&machine.name, checks, findings);
+            }
+        });
     }
 }
 

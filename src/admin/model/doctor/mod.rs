@@ -2,6 +2,7 @@
 
 mod backups;
 mod cluster;
+mod encryption;
 mod firewall;
 mod machines;
 mod store;
@@ -28,6 +29,8 @@ pub struct Observation {
     pub view: Option<View>,
     /// The state of scheduled backups, if it is available.
     pub backups: Option<crate::restic::records::Overview>,
+    /// The cluster's own images.
+    pub images: Vec<crate::images::Listed>,
     /// The expiry of the caller's identity.
     pub identity_expiry_unix_s: Option<u64>,
     /// The caller's clock.
@@ -44,6 +47,16 @@ pub enum Severity {
     Warning,
 }
 
+impl Severity {
+    /// Its name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+        }
+    }
+}
+
 /// A problem.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Finding {
@@ -55,6 +68,16 @@ pub struct Finding {
     pub cause: String,
     /// The remedy.
     pub remedy: String,
+    /// The machines, services or other objects that it concerns, if it is not about the whole cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subjects: Vec<String>,
+}
+
+impl Finding {
+    /// Its subjects, or an empty one for the whole cluster.
+    pub fn each_subject(&self) -> impl Iterator<Item = &str> {
+        self.subjects.iter().map(String::as_str).chain(self.subjects.is_empty().then_some(""))
+    }
 }
 
 /// All problems, errors first.
@@ -62,9 +85,11 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
     let mut findings = Findings::default();
     store::check(observation, &mut findings);
     machines::check(observation, &mut findings);
+    encryption::check(&observation.machines, &mut findings);
     if let Some(view) = &observation.view {
         cluster::check(view, observation.now_unix_s, &mut findings);
     }
+    cluster::images(observation, &mut findings);
     if let Some(overview) = &observation.backups {
         backups::check(overview, &mut findings);
     }
@@ -83,6 +108,7 @@ pub fn unauthenticated(machines: &str) -> Finding {
         kind: "unauthenticated",
         cause: format!("anyone who can reach {machines} has root access to the cluster"),
         remedy: "run proactl auth enable --key-file key.txt; if there is a key already, proa-key status names the open ports".into(),
+subjects: Vec::new(),
     }
 }
 
@@ -91,11 +117,34 @@ struct Findings(Vec<Finding>);
 
 impl Findings {
     fn error(&mut self, kind: &'static str, cause: String, remedy: impl Into<String>) {
-        self.0.push(Finding { severity: Severity::Error, kind, cause, remedy: remedy.into() });
+        self.0.push(Finding {
+            severity: Severity::Error,
+            kind,
+            cause,
+            remedy: remedy.into(),
+            subjects: Vec::new(),
+        });
     }
 
     fn warning(&mut self, kind: &'static str, cause: String, remedy: impl Into<String>) {
-        self.0.push(Finding { severity: Severity::Warning, kind, cause, remedy: remedy.into() });
+        self.0.push(Finding {
+            severity: Severity::Warning,
+            kind,
+            cause,
+            remedy: remedy.into(),
+            subjects: Vec::new(),
+        });
+    }
+
+    /// Gives the findings that `check` adds their subjects.
+    fn about<T: ToString>(&mut self, subjects: impl IntoIterator<Item = T>, check: impl FnOnce(&mut Self)) {
+        let first = self.0.len();
+        check(self);
+        let subjects = Vec::from_iter(subjects.into_iter().map(|it| it.to_string()));
+        self.0[first..]
+            .iter_mut()
+            .filter(|it| it.subjects.is_empty())
+            .for_each(|it| it.subjects.clone_from(&subjects));
     }
 
     fn expiry(&mut self, subject: &str, expiry_unix_s: u64, now_unix_s: u64, remedy: &str) {

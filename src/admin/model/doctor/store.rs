@@ -40,7 +40,15 @@ fn members(observation: &Observation, findings: &mut Findings) {
         outdated.clone().any(|it| url.replace(['[', ']'], "").contains(&format!("//{}:", it.address)))
     };
     let silent = store.members.iter().filter(|(id, _)| !responding.contains(id));
-    let dead = silent.filter(|(_, urls)| !urls.iter().any(is_outdated)).map(|(id, urls)| {
+    let silent = silent.filter(|(_, urls)| !urls.iter().any(is_outdated));
+    let hosts = silent.clone().map(|(id, _)| {
+        observation
+            .machines
+            .iter()
+            .find(|it| it.machine.member.as_ref() == Some(id))
+            .map_or(id, |it| &it.machine.name)
+    });
+    let dead = silent.map(|(id, urls)| {
         let machine = observation.machines.iter().find(|it| it.machine.member.as_ref() == Some(id));
         format!("{id} ({})", machine.map_or_else(|| urls.join(" "), |it| it.machine.name.clone()))
     });
@@ -53,13 +61,13 @@ fn members(observation: &Observation, findings: &mut Findings) {
             ),
             "start the missing members and check port 2380; if they are lost for good, run proactl store recover",
         ),
-        (true, Some(dead)) => findings.error(
+        (true, Some(dead)) => findings.about(hosts, |findings| findings.error(
             "dead-member",
             format!("store member {dead} does not respond"),
             "start its machine or read proactl logs -u etcd; if its data is gone, run proactl store rejoin -m MACHINE; \
              if the machine is lost for good, run proactl retire -m MACHINE \
              (with LAN discovery, a standby machine replaces it after etcd.replace-member-after)",
-        ),
+        )),
         (true, None) if (1..store.configured_size.min(observation.machines.len())).contains(&store.members.len()) => findings.warning(
             "missing-member",
             format!("the store has only {} of {} members", store.members.len(), store.configured_size),
@@ -70,15 +78,14 @@ fn members(observation: &Observation, findings: &mut Findings) {
     for (machine, member) in running {
         if store.has_quorum && !store.members.is_empty() && !store.members.contains_key(&member.id) {
             let cause = format!("{} runs a member that does not belong to the current store", machine.name);
-            findings.error("split-store", cause, format!("run proactl store rejoin -m {}", machine.name));
+            findings.about([&machine.name], |it| {
+                it.error("split-store", cause, format!("run proactl store rejoin -m {}", machine.name))
+            });
         }
         if let Some(errors) = list(&member.errors).filter(|_| store.has_quorum) {
             let remedy = "check its disk with proactl disk usage, and the quota with etcdctl alarm list";
-            findings.error(
-                "store-alarm",
-                format!("the member on {} reports: {errors}", machine.name),
-                remedy,
-            );
+            let cause = format!("the member on {} reports: {errors}", machine.name);
+            findings.about([&machine.name], |it| it.error("store-alarm", cause, remedy));
         }
     }
 }
@@ -88,11 +95,8 @@ fn backups(observation: &Observation, findings: &mut Findings) {
     let remedy = "run proactl backup create, which prints the reason if it fails";
     for (machine, status) in scheduled.clone() {
         if let Some(error) = &status.backup_error {
-            findings.warning(
-                "failed-backup",
-                format!("the last backup on {} failed: {error}", machine.name),
-                remedy,
-            );
+            let cause = format!("the last backup on {} failed: {error}", machine.name);
+            findings.about([&machine.name], |it| it.warning("failed-backup", cause, remedy));
         }
     }
     // A machine that has just booted has not had a chance yet.

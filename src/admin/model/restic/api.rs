@@ -38,6 +38,8 @@ pub enum Request {
     Read(Origin, String),
     /// Streams the store of a snapshot. The response is only that file.
     Download(Origin),
+    /// Copies the images of a snapshot to the machine.
+    Images(Origin),
     /// Stages a snapshot's data for the item of an import, by the operation's ID and the item's position.
     Stage(Origin, u64, usize),
     /// Replaces a volume that nothing uses with a snapshot's data, without the store.
@@ -94,7 +96,9 @@ impl Request {
             Self::Open(_) => "open".into(),
             Self::List(_, repository) => format!("list {repository}"),
             Self::Read(origin, _) | Self::Download(origin) => format!("read {}", origin.repository),
-            Self::Stage(origin, ..) | Self::Import(origin, _) => format!("restore {}", origin.repository),
+            Self::Stage(origin, ..) | Self::Images(origin) | Self::Import(origin, _) => {
+                format!("restore {}", origin.repository)
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | path at the target | content of a snapshot | passwords |
 //! |---|---|---|
-//! | `cluster` | `store.db`, `catalog.json`, `machines/ID.json` | the cluster key, and the one in `password` |
+//! | `cluster` | `store.db`, `catalog.json`, `machines/ID.json`, `images/DIGEST` | the cluster key, and the one in `password` |
 //! | `volumes/NAME` | `data`, `volume.json` | the one in `password` of any `cluster` snapshot |
 //!
 //! A repository for each volume bounds restic's memory, and has one writer. A key rotation changes only `cluster`.
@@ -28,6 +28,8 @@ pub const FORMAT: u32 = 1;
 pub const STORE_FILE: &str = "store.db";
 /// The [`records::Catalog`], in a snapshot of [`CLUSTER`].
 pub const CATALOG_FILE: &str = "catalog.json";
+/// The directory with the blobs of the cluster's own images, in a snapshot of [`CLUSTER`].
+pub const IMAGES_DIRECTORY: &str = "images";
 /// The password of all repositories, in a snapshot of [`CLUSTER`].
 pub const PASSWORD_FILE: &str = "password";
 /// The [`records::Description`], in a volume's snapshot.

@@ -209,6 +209,8 @@ pub struct Catalog {
     pub records: Records,
     /// The machines whose settings the backup has.
     pub machines: Vec<Machine>,
+    /// Whether the backup has [`super::IMAGES_DIRECTORY`].
+    pub has_images: bool,
 }
 
 /// The description of a volume in its backup.

@@ -9,6 +9,10 @@ use super::labels::{Groups, Label, Labels, Refusal, groups, local_name};
 use super::redirect::Redirection;
 use crate::translate::routes;
 
+/// A hash of the shortest kind for which no password is known. Traefik serves a route whose hash is incomplete, and
+/// rejects that user; this takes its place.
+const UNMATCHABLE_HASH: &str = "{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
+
 /// The limit for the middlewares of one router, including those in chains. It also ends a circular chain.
 const MAX_MIDDLEWARES: usize = 64;
 /// The options of `headers` whose text is a response header's value.
@@ -39,6 +43,8 @@ pub struct Effect<'a> {
     pub redirections: Vec<(Label<'a>, Redirection)>,
     /// The labels that have no effect, none of which restricts access.
     pub ignored: Vec<Label<'a>>,
+    /// The labels with a user whose hash is incomplete.
+    pub locked: Vec<Label<'a>>,
     count: usize,
 }
 
@@ -101,7 +107,15 @@ impl<'a> Effect<'a> {
         if self.credentials.request_headers.keys().any(|it| it.to_string() == "authorization") {
             return Err(refuse("an earlier middleware changes the Authorization header".to_owned()));
         }
-        routes::add_users(&mut self.credentials.users, users.text().split(',')).map_err(refuse)?;
+        let lock = |line: &str| match line.trim().split_once(':') {
+            Some((name, hash)) if hash.len() < UNMATCHABLE_HASH.len() => {
+                self.locked.push(users);
+                format!("{name}:{UNMATCHABLE_HASH}")
+            }
+            _ => line.to_owned(),
+        };
+        let lines = Vec::from_iter(users.text().split(',').map(lock));
+        routes::add_users(&mut self.credentials.users, lines.iter().map(String::as_str)).map_err(refuse)?;
         let [realm, header] = ["realm", "headerfield"].map(|it| options.text(it));
         let settings = routes::authentication(&realm, &header).map_err(refuse)?;
         // The proxy sets the user's header before all others.

@@ -46,6 +46,7 @@ struct Router<'a> {
     candidates: Vec<Candidate>,
     credentials: Credentials,
     ignored: Vec<Label<'a>>,
+    locked: Vec<Label<'a>>,
 }
 
 fn is_enabled(service: &Node) -> bool {
@@ -108,6 +109,10 @@ pub fn translate(service: &mut Service) {
             _ => "the cluster's proxy has no such option",
         };
         service.warn_at(label.node, &label.key(), format!("the label has no effect: {reason}"));
+    }
+    for label in own.iter().flatten().flat_map(|it| &it.locked) {
+        let message = "a user cannot log in, because the hash is incomplete; create it with htpasswd -nB NAME, and write each $ as $$";
+        service.warn_at(label.node, &label.key(), message);
     }
     let mut resolved = Vec::new();
     for router in own {
@@ -204,7 +209,13 @@ fn translate_router<'a>(
             }));
         }
     }
-    Ok(Router { rule, candidates, credentials: effect.credentials, ignored: effect.ignored })
+    Ok(Router {
+        rule,
+        candidates,
+        credentials: effect.credentials,
+        ignored: effect.ignored,
+        locked: effect.locked,
+    })
 }
 
 /// The route as a redirect, if one applies. That reveals only its target, so it needs no access control.

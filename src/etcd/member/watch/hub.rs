@@ -20,6 +20,7 @@ use proa_etcd_store::History;
 use tokio::sync::{Notify, mpsc};
 
 use super::answer::{Answer, encode_event};
+use super::batches::{self, BATCH_BYTES, revision_of};
 use super::deliveries::Gathering;
 use super::groups::{Groups, Interest};
 use super::past::Past;
@@ -248,24 +249,25 @@ impl Hub {
         watcher.synced
     }
 
-    /// Hands the events of one revision to the synced watchers; who wants to know
-    /// what was there before is behind if the events do not tell.
-    fn deliver(self: &Arc<Self>, revision: i64, events: &[Event], with_previous: bool) {
-        let behind = {
+    /// Hands the events of consecutive revisions to the synced watchers; who wants to know
+    /// what was there before is behind if the events do not tell. Returns the size of the largest group.
+    fn deliver(self: &Arc<Self>, events: &[Event], with_previous: bool) -> usize {
+        let (behind, watchers) = {
             // Dropped after the lock: those who wake up want it soon.
             let _gathering = Gathering::begin();
             let mut state = self.state();
-            if revision <= state.distributed {
-                return;
-            }
-            if revision > state.distributed + 1 {
-                state.unsync_all(revision)
+            let events = &events[events.partition_point(|event| revision_of(event) <= state.distributed)..];
+            let (Some(first), Some(last)) = (events.first(), events.last().map(revision_of)) else {
+                return 0;
+            };
+            if revision_of(first) > state.distributed + 1 {
+                (state.unsync_all(last), 0)
             } else {
-                let header = self.past.header(revision);
-                state.deliver(header, revision, events, with_previous)
+                state.deliver(self.past.header(last), last, events, with_previous)
             }
         };
         self.send_catching_up(behind);
+        watchers
     }
 
     /// After revisions were dropped on the way: `latest` is the newest of them.
@@ -323,15 +325,15 @@ impl State {
         ids
     }
 
-    /// Returns who is behind now.
+    /// Delivers the revisions up to `revision`. Returns who is behind now, and the size of the largest group.
     fn deliver(
         &mut self,
         header: ResponseHeader,
         revision: i64,
         events: &[Event],
         with_previous: bool,
-    ) -> Vec<WatcherId> {
-        let (mut behind, mut closed) = (Vec::new(), Vec::new());
+    ) -> (Vec<WatcherId>, usize) {
+        let (mut behind, mut closed, mut largest) = (Vec::new(), Vec::new(), 0);
         for (interest, (ids, places)) in self.groups.wanting(events) {
             if interest.prev_kv && !with_previous {
                 behind.extend(ids.iter().filter(|id| self.watchers[id].next <= revision));
@@ -339,12 +341,15 @@ impl State {
             }
             let encoded: Vec<Bytes> =
                 places.iter().map(|place| encode_event(&interest.cut(&events[*place]))).collect();
+            largest = largest.max(ids.len());
             for id in ids {
                 let watcher = &self.watchers[id];
-                if watcher.next > revision {
+                let unseen =
+                    &encoded[places.partition_point(|it| revision_of(&events[*it]) < watcher.next)..];
+                if unseen.is_empty() {
                     continue;
                 }
-                match watcher.outlet.queue.try_send(watcher.outlet.events(*id, header, &encoded)) {
+                match watcher.outlet.queue.try_send(watcher.outlet.events(*id, header, unseen)) {
                     Ok(()) => {}
                     Err(mpsc::error::TrySendError::Full(_)) => behind.push(*id),
                     Err(mpsc::error::TrySendError::Closed(_)) => closed.push(*id),
@@ -352,9 +357,9 @@ impl State {
             }
         }
         closed.into_iter().for_each(|id| self.remove(id));
-        behind.iter().for_each(|id| self.unsync(*id, revision));
+        behind.iter().for_each(|id| self.unsync(*id, self.distributed + 1));
         self.distributed = revision;
-        behind
+        (behind, largest)
     }
 }
 
@@ -378,17 +383,23 @@ impl Outlet {
     }
 }
 
-fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
 async fn distribute(hub: Arc<Hub>, mut source: Source) {
+    let mut pause = None;
     loop {
         tokio::select! {
             events = source.revisions.recv() => {
-                let Some((events, with_previous)) = events else { return };
-                for same in events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
-                    hub.deliver(revision_of(&same[0]), same, with_previous);
+                let Some((mut events, mut with_previous)) = events else { return };
+                let max_bytes = pause.map_or(0, |_| BATCH_BYTES);
+                let mut bytes = pause.map_or(0, |_| batches::size_bytes(&events));
+                while bytes < max_bytes && let Ok((more, has_previous)) = source.revisions.try_recv() {
+                    bytes += batches::size_bytes(&more);
+                    with_previous &= has_previous;
+                    Arc::make_mut(&mut events).extend_from_slice(&more);
+                }
+                let watchers = batches::runs(&events, max_bytes).map(|run| hub.deliver(run, with_previous)).max();
+                pause = watchers.and_then(batches::pause);
+                if let Some(pause) = pause.filter(|_| bytes < BATCH_BYTES) {
+                    tokio::time::sleep(pause).await;
                 }
             }
             () = source.overflow.notified() => hub.recover(source.latest.load(Ordering::Acquire)),

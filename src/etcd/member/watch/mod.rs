@@ -1,6 +1,7 @@
 //! Watching: who wants which events, and how each gets every one of them.
 
 pub mod answer;
+mod batches;
 pub mod deliveries;
 pub mod groups;
 pub mod hub;

@@ -125,6 +125,28 @@ async fn the_past_the_present_and_the_future_are_one_stream() {
 }
 
 #[tokio::test]
+async fn many_watchers_get_several_revisions_at_once_and_each_from_its_own_start() {
+    let (store, sink, hub) = start();
+    let mut many = Vec::from_iter((0..100).map(|_| watch(&hub, 0, 64)));
+    let (mut late, mut slow) = (watch(&hub, 5, 64), watch(&hub, 0, 1));
+    let mut with_previous = watch_with(&hub, 0, 64, true);
+    sink.announce(store.put("a"), true);
+    assert_eq!(revisions(&mut many[0], 2).await, [2]);
+    for revision in 3..=6 {
+        sink.announce(store.put("a"), revision != 4);
+    }
+    let merged = next(&mut many[0]).await;
+    assert_eq!((merged.events.len(), merged.header.unwrap().revision), (4, 6));
+    assert_eq!(revisions(&mut late, 6).await, [5, 6]);
+    for watcher in many[1..].iter_mut().chain([&mut slow]) {
+        assert_eq!(revisions(watcher, 6).await, [2, 3, 4, 5, 6]);
+    }
+    assert_eq!(revisions(&mut with_previous, 2).await, [2]);
+    let events = next(&mut with_previous).await.events;
+    assert!(events.len() == 4 && events.iter().all(|event| event.prev_kv.is_some()));
+}
+
+#[tokio::test]
 async fn what_nobody_watches_needs_no_distributor_and_overtakes_nothing() {
     for range_end in ["", "c"] {
         let (store, sink, hub) = start();

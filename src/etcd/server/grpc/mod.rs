@@ -6,6 +6,7 @@
 mod answers;
 mod auth;
 mod cluster;
+mod codec;
 pub(crate) mod deadline;
 mod degraded;
 mod election;

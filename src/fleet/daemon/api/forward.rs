@@ -55,20 +55,29 @@ impl Api {
             let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             return Err(ApiError::new(404, format!("unit {name} is not on machine {here}{why}")));
         }
+        Ok((machine, self.endpoint_of(&cluster, machine, &format!("unit {name} is on"))?))
+    }
+
+    /// The API of another machine. `subject` starts the error.
+    pub(super) fn endpoint_of(
+        &self,
+        cluster: &Cluster,
+        machine: MachineId,
+        subject: &str,
+    ) -> Result<Endpoint, ApiError> {
         let record = cluster.machines().get(&machine).cloned().flatten();
         let machine_api = cluster.machine_ip(machine).filter(|_| self.config.pass.is_some());
         let machine_api = machine_api.map(|ip| std::net::SocketAddr::new(ip, MACHINE_API_PORT).to_string());
         let address = record.and_then(|record| record.api).or(machine_api).ok_or_else(|| {
             let text = format!(
-                "unit {name} is on machine {machine}, whose API is not reachable over the \
+                "{subject} machine {machine}, whose API is not reachable over the \
                  network; set fleet.listen= on that machine"
             );
             ApiError::new(502, text)
         })?;
         let endpoint =
             Endpoint::of_machine(&address).map_err(|error| ApiError::new(502, error.to_string()))?;
-        let endpoint = endpoint.opened_by(self.config.pass.clone().map(TlsFiles::from));
-        Ok((machine, endpoint))
+        Ok(endpoint.opened_by(self.config.pass.clone().map(TlsFiles::from)))
     }
 }
 
@@ -80,6 +89,11 @@ pub(super) fn relay(
 ) -> Result<Response<Body>, ApiError> {
     let answer = answer
         .map_err(|error| ApiError::new(502, format!("unit {name} is on machine {machine}: {error}")))?;
+    Ok(pass_through(answer))
+}
+
+/// Another daemon's response as this one's.
+pub(super) fn pass_through(answer: Response<Incoming>) -> Response<Body> {
     let (parts, body) = answer.into_parts();
     let body = body.map_err(std::io::Error::other).boxed_unsync();
     let mut response = Response::new(body);
@@ -90,7 +104,7 @@ pub(super) fn relay(
             response.headers_mut().insert(name, value.clone());
         }
     }
-    Ok(response)
+    response
 }
 
 /// The machine to ask about a unit: one that is alive.

@@ -15,6 +15,7 @@ use proa_fleet_model::{
         certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX, orders},
         commands,
         container::{Confidential, SecretBytes},
+        lifecycle,
         name::Name,
         records::{CatalogKey, SecretId, SecretRecord},
         status, store_prefixes,
@@ -72,6 +73,11 @@ impl Scope {
         let word = service.as_str().split('-').next().unwrap_or_default();
         let places = ["services", "versions"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{word}")));
         Self { places: places.into(), units: Vec::new() }
+    }
+
+    fn with_replicas(mut self, service: &Name) -> Self {
+        self.places.push(Place::Under(format!("{PREFIX}replicas/{service}/")));
+        self
     }
 
     /// Adds plain units, as far as these are valid names.
@@ -144,6 +150,22 @@ impl Api {
                 let work =
                     self.apply(Scope::of(&DEFINITIONS), |it, _| commands::rollback(it.catalog(), name, *to));
                 user.change("roll back service", name.as_str(), work).await
+            }
+            ServiceRoute::Stop(name) => {
+                let work = self.apply(Scope::stack_of(name), |it, _| lifecycle::stop(it.catalog(), name));
+                user.change("stop service", name.as_str(), work).await
+            }
+            ServiceRoute::Start(name) => {
+                let work = self.apply(Scope::of(&DEFINITIONS).with_replicas(name), |it, _| {
+                    lifecycle::start(it.catalog(), name, now_unix_s())
+                });
+                user.change("start service", name.as_str(), work).await
+            }
+            ServiceRoute::Restart(name) => {
+                let work = self.apply(Scope::of(&DEFINITIONS), |it, _| {
+                    lifecycle::restart(it.catalog(), name, now_unix_s())
+                });
+                user.change("restart service", name.as_str(), work).await
             }
             ServiceRoute::Replace(name) => {
                 let work =

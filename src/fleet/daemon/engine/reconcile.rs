@@ -8,7 +8,7 @@ use proa_fleet_model::{
     engine::Policy,
     planner::Planner,
     registry::{LeaseId, Millis, Revision},
-    service::plan::Step,
+    service::{plan::Step, schedule},
 };
 use tokio::{
     task::block_in_place,
@@ -62,6 +62,8 @@ struct Leader<'a> {
     planner: Planner,
     /// The time spent in the planner since the last pause, plus any [`CONFLICT_PAUSE`].
     busy: Duration,
+    /// The second in which the schedules of jobs were last checked.
+    scheduled_unix_s: u64,
 }
 
 /// Plans and commits until another engine is elected.
@@ -74,6 +76,7 @@ pub async fn run(store: &Store, config: &Config, term: Revision, lease: LeaseId)
         started: Instant::now(),
         planner: Planner::default(),
         busy: Duration::ZERO,
+        scheduled_unix_s: 0,
     };
     loop {
         watchdog::progress(RETRY_PAUSE);
@@ -159,7 +162,11 @@ impl Leader<'_> {
 
     async fn advance_services(&mut self, mirror: &Mirror) -> Result<(), Error> {
         let (store, term) = (self.store, self.term);
-        let steps = self.plan(|planner, now| planner.plan_services(&mirror.cluster, term, now));
+        let mut steps = self.plan(|planner, now| planner.plan_services(&mirror.cluster, term, now));
+        let now_unix_s = proa_base::utc::now_unix_s();
+        if std::mem::replace(&mut self.scheduled_unix_s, now_unix_s) != now_unix_s {
+            steps.extend(schedule::steps(mirror.cluster.catalog(), now_unix_s));
+        }
         let commits: Vec<_> = steps.iter().map(|step| commit(store, step)).collect();
         let committed: Vec<bool> =
             stream::iter(commits).buffer_unordered(CONCURRENT_STEPS).try_collect().await?;

@@ -28,6 +28,12 @@ pub enum ServiceRoute {
     Scale(Name, u32),
     /// `POST /services/NAME/rollback[?to=VERSION]`.
     Rollback(Name, Option<u32>),
+    /// `POST /services/NAME/stop`.
+    Stop(Name),
+    /// `POST /services/NAME/start`.
+    Start(Name),
+    /// `POST /services/NAME/restart`.
+    Restart(Name),
     /// `POST /services/REPLICA/replace`.
     Replace(Name),
     /// `GET /volumes`.
@@ -71,6 +77,9 @@ pub(super) fn route(method: &Method, parts: &[&str], query: &Query) -> Result<Se
         ("POST", ["services", name, "rollback"]) => {
             ServiceRoute::Rollback(named(name)?, parameter(query, "to")?)
         }
+        ("POST", ["services", name, "stop"]) => ServiceRoute::Stop(named(name)?),
+        ("POST", ["services", name, "start"]) => ServiceRoute::Start(named(name)?),
+        ("POST", ["services", name, "restart"]) => ServiceRoute::Restart(named(name)?),
         ("POST", ["services", name, "replace"]) => ServiceRoute::Replace(named(name)?),
         ("GET", ["volumes"]) => ServiceRoute::Volumes,
         ("POST", ["volumes", name, "unpin"]) => {

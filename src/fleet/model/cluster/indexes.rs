@@ -6,6 +6,7 @@ use proa_base::ids::MachineId;
 
 use super::{Cluster, Placement, remove_inner, remove_member};
 use crate::registry::{Key, Revision};
+use crate::suspicion::MIN_QUORUM;
 use crate::unit_file::UnitHash;
 use crate::unit_name::UnitName;
 
@@ -20,6 +21,8 @@ pub(super) struct Indexes {
     references: BTreeMap<UnitHash, usize>,
     machines_of: BTreeMap<UnitName, BTreeSet<MachineId>>,
     absent: BTreeSet<MachineId>,
+    /// The machines that cannot reach each machine, with the quorum that they require.
+    votes: BTreeMap<MachineId, BTreeMap<MachineId, usize>>,
 }
 
 impl Cluster {
@@ -58,6 +61,11 @@ impl Cluster {
         if let Key::Body(hash) = key {
             self.review_body(*hash);
         }
+        if let Key::Machine(voter) = key {
+            for (suspect, quorum) in self.votes_of(*voter) {
+                self.indexes.votes.entry(suspect).or_default().insert(*voter, quorum);
+            }
+        }
         if let Key::Machine(id) | Key::Schedule(id, _) = key {
             if !self.machines.contains_key(id) && self.schedule.contains_key(id) {
                 self.indexes.absent.insert(*id);
@@ -65,6 +73,27 @@ impl Cluster {
                 self.indexes.absent.remove(id);
             }
         }
+    }
+
+    /// Call this before a machine's record changes.
+    pub(super) fn forget_votes(&mut self, voter: MachineId) {
+        for (suspect, _) in self.votes_of(voter) {
+            remove_inner(&mut self.indexes.votes, &suspect, &voter);
+        }
+    }
+
+    /// The machines that a machine cannot reach, with the quorum that it requires.
+    pub(crate) fn votes_of(&self, voter: MachineId) -> Vec<(MachineId, usize)> {
+        let Some(Some(record)) = self.machines.get(&voter) else { return Vec::new() };
+        let suspects = record.unreachable.machines.iter().filter_map(|id| id.parse().ok());
+        suspects.map(|id| (id, record.unreachable.quorum)).collect()
+    }
+
+    /// Whether enough machines agree that they cannot reach this one. Its lease may not have expired yet.
+    pub fn is_unreachable(&self, machine: MachineId) -> bool {
+        let has_quorum =
+            |votes: &BTreeMap<_, usize>| votes.values().all(|it| votes.len() >= MIN_QUORUM.max(*it));
+        self.indexes.votes.get(&machine).is_some_and(has_quorum)
     }
 
     /// Bodies that no unit and no machine refers to, each with its revision.

@@ -29,6 +29,10 @@ pub fn container_name(unit: &UnitName) -> String {
     unit.stem().replace(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c), ".")
 }
 
+/// The option that gives a container a terminal of its own, which job control and `/dev/tty` need. podman then relays
+/// it until the container exits.
+pub const FOREGROUND: &str = "--detach=false";
+
 /// Whether the container has a boolean option, such as `--tty`.
 pub fn has_switch(instance: &Instance, switch: &str) -> bool {
     instance.container.options.iter().any(|option| matches!(option.strip_prefix(switch), Some("" | "=true")))
@@ -147,6 +151,9 @@ impl Launch<'_> {
             format!("--pidfile={directory}/{PID_FILE}"),
             format!("--conmon-pidfile={directory}/{MONITOR_PID_FILE}"),
         ]);
+        if instance.container.options.iter().any(|it| it == FOREGROUND) {
+            arguments.extend([FOREGROUND, "-ti", "--log-driver=none", "--detach-keys="].map(str::to_owned));
+        }
         let entrypoint = self.confidential.entrypoint.as_deref();
         arguments.extend(entrypoint.map(|words| format!("--entrypoint={}", serde_json::json!(words))));
         arguments.extend(["--".to_owned(), self.image_id.to_owned()]);

@@ -58,7 +58,10 @@ impl<'a> Reference<'a> {
             return named.or_else(|| images.iter().find(has_id));
         };
         let key = format!("manifest-{digest}");
-        images.iter().find(|image| image["digest"] == digest || !image["big-data-digests"][&key].is_null())
+        let pulled = images
+            .iter()
+            .find(|image| image["digest"] == digest || !image["big-data-digests"][&key].is_null());
+        pulled.or_else(|| find_name(images, &crate::images::copy_name(&digest.parse().ok()?)))
     }
 
     /// The reference by digest of an image that has just been pulled.
@@ -77,7 +80,12 @@ fn find_name<'v>(images: &'v [Value], name: &str) -> Option<&'v Value> {
 
 /// The path of an image's configuration, relative to podman's storage.
 pub fn configuration_path(id: &str) -> String {
-    format!("overlay-images/{id}/={}", BASE64_STANDARD.encode(format!("sha256:{id}")))
+    document_path(id, &format!("sha256:{id}"))
+}
+
+/// The path of one of an image's `big-data-names`, relative to podman's storage.
+pub fn document_path(id: &str, name: &str) -> String {
+    format!("overlay-images/{id}/={}", BASE64_STANDARD.encode(name))
 }
 
 #[cfg(test)]

@@ -17,7 +17,8 @@ pub fn set_terminal(process: &mut Value, [rows, columns]: [u16; 2]) {
     set_variable(process, "TERM", "xterm");
 }
 
-pub(super) fn set_variable(process: &mut Value, name: &str, value: &str) {
+/// Sets an environment variable.
+pub fn set_variable(process: &mut Value, name: &str, value: &str) {
     let prefix = format!("{name}=");
     if let Some(variables) = process["env"].as_array_mut() {
         variables.retain(|variable| !variable.as_str().is_some_and(|text| text.starts_with(&prefix)));

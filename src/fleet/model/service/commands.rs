@@ -35,7 +35,10 @@ pub(super) fn write_service(
     Txn { guards, ops }
 }
 
-fn existing<'a>(catalog: &'a Catalog, name: &Name) -> Result<(ServiceRecord, &'a Version), ApiError> {
+pub(super) fn existing<'a>(
+    catalog: &'a Catalog,
+    name: &Name,
+) -> Result<(ServiceRecord, &'a Version), ApiError> {
     let record = catalog.services.get(name).filter(|it| !it.removing).map(|it| it.record.clone());
     let unknown = || ApiError::new(404, format!("service {name} does not exist; see fleetctl list-services"));
     record.zip(catalog.target(name)).ok_or_else(unknown)
@@ -88,7 +91,12 @@ pub fn scale(catalog: &Catalog, name: &Name, replicas: u32) -> Outcome {
         if !record.is_deploying() {
             record.failure = None;
         }
-        txn.append(write_service(catalog, name, ServiceRecord { replicas, waiting: None, ..record }, None));
+        txn.append(write_service(
+            catalog,
+            name,
+            ServiceRecord { replicas, waiting: None, stopped: None, ..record },
+            None,
+        ));
     }
     Ok((vec![txn], report))
 }
@@ -108,8 +116,8 @@ pub fn rollback(catalog: &Catalog, name: &Name, to: Option<u32>) -> Outcome {
     let old = catalog.version(name, number).ok_or_else(unknown)?;
     operations::check_idle(catalog, &[old.spec.all_sources(), target.spec.all_sources()].concat())?;
     let submission = catalog.services[name].revision.0;
-    let mut version = Version { cause: Cause::Rollback(number), submission, ..old.clone() };
-    check_count(name, &version.spec, record.replicas)?;
+    let mut version = Version { cause: Cause::Rollback(number), submission, restart_of: None, ..old.clone() };
+    check_count(name, &version.spec, record.stopped.unwrap_or(record.replicas))?;
     Ports::except(catalog, |other| other == name).claim(name, &mut version.spec.network).map_err(conflict)?;
     store_prefixes::check(catalog, &record.stack, version.spec.store_prefixes.iter()).map_err(conflict)?;
     record.attempted_secrets = catalog.resolve_secrets(&version.spec.secrets).unwrap_or_default();

@@ -68,6 +68,16 @@ pub fn run(instance: &Instance) -> Vec<UnitOption> {
     options
 }
 
+/// The unit that runs a one-off container for the client that attaches to it.
+pub fn run_attached(instance: &Instance) -> Vec<UnitOption> {
+    let mut options = run(instance);
+    options
+        .iter_mut()
+        .filter(|it| it.name == "ExecStart")
+        .for_each(|it| it.value = format!("{PROGRAM} run-attached %y"));
+    options
+}
+
 /// The longest time that the stop of a replica takes.
 pub fn stop_limit_ms(container: &Container) -> u64 {
     let hooks_ms = if container.has_pre_stop { hooks::pre_stop_timeout_ms(container) } else { 0 };

@@ -36,6 +36,7 @@ pub(super) fn fields(
         ("networks", a.network.networks != b.network.networks),
         ("store prefixes", a.store_prefixes != b.store_prefixes),
         ("stateful", a.stateful != b.stateful),
+        ("schedule", a.schedule != b.schedule),
         ("placement", a.placement != b.placement),
         ("update policy", (a.update, a.rollback) != (b.update, b.rollback)),
         ("dependencies", a.depends_on != b.depends_on),

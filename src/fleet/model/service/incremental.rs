@@ -91,10 +91,11 @@ impl Services {
                 self.notify_matching(unit);
             }
             Key::Machine(id) | Key::Metadata(id) | Key::Cordon(id) => {
-                self.dirty_machines.insert(*id);
-                self.dirty.extend(
-                    cluster.catalog().replicas_on.get(id).into_iter().flatten().map(|key| key.0.clone()),
-                );
+                for id in cluster.votes_of(*id).into_iter().map(|(suspect, _)| suspect).chain([*id]) {
+                    self.dirty_machines.insert(id);
+                    let replicas = cluster.catalog().replicas_on.get(&id).into_iter().flatten();
+                    self.dirty.extend(replicas.map(|key| key.0.clone()));
+                }
                 self.notify(&Topic::Machines);
             }
             Key::Catalog(key) => self.invalidate_catalog(cluster, key),

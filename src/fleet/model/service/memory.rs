@@ -106,6 +106,7 @@ impl Memory {
         if cluster.machines().contains_key(&id)
             && !cluster.cordons().contains_key(&id)
             && cluster.degradation(id).is_none()
+            && !cluster.is_unreachable(id)
         {
             self.schedulable_since.entry(id).or_insert(now);
         } else {

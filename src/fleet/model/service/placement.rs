@@ -25,6 +25,8 @@ pub(super) enum Unfit {
     Outdated,
     #[error("every eligible machine lacks its data or has an old copy; see fleetctl list-volumes")]
     Data,
+    #[error("every eligible machine is unreachable")]
+    Unreachable,
     #[error("every eligible machine is cordoned or degraded")]
     Closed,
     #[error("every eligible machine already has the maximum of {0} per machine")]
@@ -137,7 +139,9 @@ impl<'a> Machines<'a> {
     }
 
     pub fn is_open(&self, id: MachineId) -> bool {
-        !self.cluster.cordons().contains_key(&id) && self.cluster.degradation(id).is_none()
+        !self.cluster.cordons().contains_key(&id)
+            && self.cluster.degradation(id).is_none()
+            && !self.cluster.is_unreachable(id)
     }
 
     /// Checks the conditions that must hold for as long as a replica runs on a machine.
@@ -212,6 +216,9 @@ impl<'a> Machines<'a> {
         }
         if !request.site.allows(id) {
             return Err(Unfit::Data);
+        }
+        if request.only.is_none() && self.cluster.is_unreachable(id) {
+            return Err(Unfit::Unreachable);
         }
         if self.cluster.degradation(id).is_some() || (request.only.is_none() && !self.is_open(id)) {
             return Err(Unfit::Closed);

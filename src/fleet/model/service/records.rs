@@ -140,6 +140,12 @@ pub struct ServiceRecord {
     /// The settings for scheduled backups.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: super::backup::Policy,
+    /// The replica count from before `fleetctl stop`, which has set `replicas` to 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stopped: Option<u32>,
+    /// The runs of a scheduled job.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub runs: Option<super::schedule::Runs>,
 }
 
 impl ServiceRecord {
@@ -151,6 +157,12 @@ impl ServiceRecord {
         self.global = Some(version.spec.global);
         (self.failure, self.waiting) = (None, None);
         self.target
+    }
+
+    /// Whether it should have no replica, because it is stopped or is a scheduled job between two runs.
+    pub fn is_idle(&self, target: &Spec) -> bool {
+        self.stopped.is_some()
+            || (target.schedule.is_some() && !self.runs.as_ref().is_some_and(|it| it.is_active))
     }
 
     /// Whether the target version has yet to be deployed completely.
@@ -212,6 +224,9 @@ pub struct Version {
     pub inspected: bool,
     /// The cause of the version.
     pub cause: Cause,
+    /// The version that `fleetctl restart` has copied. Earlier releases cannot parse another [`Cause`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restart_of: Option<u32>,
     /// A store revision that the versions of one command have in common.
     pub submission: i64,
 }
@@ -246,7 +261,7 @@ pub struct Replica {
     /// It starts only after its predecessor has stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop_first: bool,
-    /// Its predecessor was a running process, so an exit with status 0 is a failure too.
+    /// It or its predecessor has been a running process, so an exit with status 0 is a failure too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub must_run: bool,
 }

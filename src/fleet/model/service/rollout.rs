@@ -5,6 +5,7 @@
 mod pins;
 mod progress;
 mod replacement;
+mod runs;
 mod stateful;
 mod writes;
 
@@ -82,12 +83,18 @@ impl<'p, 'a> Rollout<'p, 'a> {
             self.detect_failure();
             self.yield_to_operations();
             self.advance();
+            self.end_run();
             let is_complete = !self.is_version_stale && self.fill_and_replace();
             if is_complete && self.record.is_deploying() {
                 self.log(format!("version {} is deployed", self.record.target));
-                self.record.previous = self.record.stable.replace(self.record.target);
+                let replaced = self.record.stable.replace(self.record.target);
+                // A rollback after a restart must not return to the same definition.
+                if replaced != self.target().restart_of {
+                    self.record.previous = replaced;
+                }
                 self.record.failure = None;
             }
+            self.remove_one_off();
         }
         self.prune_history();
         self.finish()
@@ -165,7 +172,8 @@ impl<'p, 'a> Rollout<'p, 'a> {
         let revisions = secrets.keys().map(|name| self.catalog.secrets[name].revision.0);
         let submission = revisions.max().unwrap_or(0);
         self.record.attempted_secrets.clone_from(&secrets);
-        let version = Version { secrets, cause: Cause::Secret, submission, ..self.target().clone() };
+        let version =
+            Version { secrets, cause: Cause::Secret, submission, restart_of: None, ..self.target().clone() };
         let number = self.record.deploy(&version);
         self.writes.put(CatalogKey::Version(self.name.clone(), number), &version);
         self.log(format!("deploying version {number}: a secret has changed"));
@@ -246,6 +254,9 @@ impl<'p, 'a> Rollout<'p, 'a> {
         let Some(service) = self.catalog.services.get(dependency).filter(|it| it.replicas > 0) else {
             return true;
         };
+        if self.catalog.target(dependency).is_some_and(|it| it.spec.schedule.is_some()) {
+            return true;
+        }
         // An update always waits for its dependencies' updates, so that their rollback can cancel it.
         let must_be_deployed = condition == Condition::Ready || service.stable.is_some();
         if (must_be_deployed && service.is_deploying()) || self.catalog.changed_secrets(dependency).is_some()

@@ -18,7 +18,7 @@ fn owner(spec: &Spec) -> Option<Name> {
 }
 
 /// The sidecars of a service, except jobs and those that are being removed.
-fn of<'a>(catalog: &'a Catalog, name: &'a Name) -> impl Iterator<Item = (&'a Name, &'a Spec)> {
+pub(super) fn of<'a>(catalog: &'a Catalog, name: &'a Name) -> impl Iterator<Item = (&'a Name, &'a Spec)> {
     let kept = catalog.services.iter().filter(|(_, it)| !it.removing);
     let specs = kept.filter_map(|(other, _)| Some((other, &catalog.target(other)?.spec)));
     specs.filter(move |(_, spec)| !spec.job && owner(spec).as_ref() == Some(name))

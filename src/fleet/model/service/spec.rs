@@ -67,6 +67,12 @@ pub struct Spec {
     /// The keys of the store that only its stack may use.
     #[serde(skip_serializing_if = "super::is_default")]
     pub store_prefixes: BTreeSet<Prefix>,
+    /// The cron expression of a job that runs at those times instead of once.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub schedule: Option<String>,
+    /// It is the job of one `fleetctl run`; see [`super::one_off`].
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub one_off: bool,
 }
 
 impl Spec {
@@ -84,12 +90,13 @@ impl Spec {
     }
 }
 
-/// Earlier releases ignore unknown fields, and would give all stateful replicas the same volumes, or drop the access
-/// control of a route or of keys. So such a workload is wrapped in a variant that they cannot parse: their API refuses the service,
-/// and their planner leaves it alone.
+/// Earlier releases ignore unknown fields, and would give all stateful replicas the same volumes, drop the access
+/// control of a route or of keys, or run a scheduled job at once. So such a workload is wrapped in a variant that they
+/// cannot parse: their API refuses the service, and their planner leaves it alone.
 impl Serialize for Spec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let variant = match (self.stateful, self.network.has_policies()) {
+            _ if self.schedule.is_some() || self.one_off => "triggered",
             (true, _) => "stateful",
             (false, true) => "routed",
             (false, false) if !self.store_prefixes.is_empty() => "reserving",
@@ -116,11 +123,15 @@ fn unwrap_workload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Workloa
         Stateful(Workload),
         Routed(Workload),
         Reserving(Workload),
+        Triggered(Workload),
     }
     Ok(match Stored::deserialize(deserializer)? {
         Stored::Container(container) => Workload::Container(container),
         Stored::Unit(text) => Workload::Unit(text),
-        Stored::Stateful(workload) | Stored::Routed(workload) | Stored::Reserving(workload) => workload,
+        Stored::Stateful(workload)
+        | Stored::Routed(workload)
+        | Stored::Reserving(workload)
+        | Stored::Triggered(workload) => workload,
     })
 }
 

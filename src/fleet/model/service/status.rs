@@ -10,6 +10,11 @@ use super::network::PublishedPort;
 use super::observation::{Health, Observation};
 use super::records::{Cause, Failure, Phase, Replica, ServiceRecord, Version, Waiting, unit_name};
 use super::{certificates, stateful, template, volumes};
+use super::{
+    container::RestartCondition,
+    schedule::Runs,
+    spec::{Spec, Workload},
+};
 use crate::cluster::Cluster;
 use crate::unit_name::UnitName;
 
@@ -47,6 +52,24 @@ pub struct ServiceStatus {
     /// The fate of the image's volumes that its file does not mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The services that it depends on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<Name>,
+    /// Whether `fleetctl stop` has stopped it.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub stopped: bool,
+    /// Whether it has exited although it looks like a server: it had been running, and has ports, data or dependents.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub exited: bool,
+    /// Whether it runs to completion.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub job: bool,
+    /// Whether it is the container of a `fleetctl run`.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub one_off: bool,
+    /// The runs of a scheduled job.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub runs: Option<Runs>,
 }
 
 /// One HTTP route.
@@ -178,7 +201,13 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
     });
     let replicas: Vec<ReplicaStatus> = replicas.collect();
     let machines: BTreeSet<&String> = replicas.iter().map(|it| &it.machine).collect();
-    let desired = if spec.global { machines.len() as u32 } else { record.replicas };
+    let desired = if record.is_idle(spec) {
+        0
+    } else if spec.global {
+        machines.len() as u32
+    } else {
+        record.replicas
+    };
     let blocked =
         catalog.replicas_of(name).filter(|(_, it)| it.phase != Phase::Stopping).find_map(|(number, it)| {
             let reason = Observation::of(cluster, &unit_name(name, number), it.machine).waiting()?;
@@ -187,7 +216,18 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
     let record = &ServiceRecord { waiting: record.waiting.clone().or(blocked), ..record.clone() };
     let state = match catalog.changed_secrets(name) {
         Some(_) if !record.removing => State::Updating,
-        Some(_) | None => state(record, &replicas, desired),
+        _ if spec.schedule.is_some()
+            && desired > 0
+            && !record.is_deploying()
+            && !record.removing
+            && record.waiting.is_none() =>
+        {
+            State::Running
+        }
+        // A global service that has just been started has no replica yet.
+        Some(_) | None => {
+            state(record, &replicas, desired.max((spec.global && !record.is_idle(spec)).into()))
+        }
     };
     let routes = spec.network.routes.iter().map(|route| RouteStatus {
         url: route.url(),
@@ -210,7 +250,32 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         replicas,
         notes: volumes::image::notes(catalog.target(name)?, &record.stack, name),
         history: catalog.versions_of(name).map(version).collect(),
+        dependencies: spec.depends_on.keys().cloned().collect(),
+        stopped: record.stopped.is_some(),
+        exited: state == State::Completed && is_server(catalog, name, spec),
+        job: spec.job,
+        one_off: spec.one_off,
+        runs: spec
+            .schedule
+            .clone()
+            .map(|schedule| Runs { schedule, ..record.runs.clone().unwrap_or_default() }),
     })
+}
+
+fn is_server(catalog: &super::catalog::Catalog, name: &Name, spec: &Spec) -> bool {
+    let runs_once =
+        matches!(&spec.workload, Workload::Container(it) if it.restart.condition == RestartCondition::Never);
+    let has_dependent = || {
+        catalog
+            .services
+            .keys()
+            .any(|it| catalog.target(it).is_some_and(|it| it.spec.depends_on.contains_key(name)))
+    };
+    let has_clients = !spec.network.ports.is_empty() || !spec.network.routes.is_empty();
+    !spec.job
+        && !runs_once
+        && catalog.replicas_of(name).any(|(_, it)| it.must_run)
+        && (has_clients || volumes::writes(spec) || has_dependent())
 }
 
 fn state(record: &ServiceRecord, replicas: &[ReplicaStatus], desired: u32) -> State {
@@ -253,6 +318,7 @@ fn state(record: &ServiceRecord, replicas: &[ReplicaStatus], desired: u32) -> St
 
 fn version((number, version): (u32, &Version)) -> VersionStatus {
     let cause = match version.cause {
+        Cause::Up if version.restart_of.is_some() => "restart".to_owned(),
         Cause::Up => "up".to_owned(),
         Cause::Pull => "new image".to_owned(),
         Cause::Secret => "changed secret".to_owned(),

@@ -12,7 +12,7 @@ use super::ports::Ports;
 use super::records::{CatalogKey, Cause, Phase, SecretId, ServiceRecord, Version};
 use super::route::MAX_ROUTES;
 use super::spec::{Definition, Spec, Stack, Workload};
-use super::{difference, stateful, store_prefixes, template, volumes};
+use super::{difference, schedule, stateful, store_prefixes, template, volumes};
 use crate::api::ApiError;
 use crate::cluster::Cluster;
 use crate::registry::{Key, Revision};
@@ -122,6 +122,7 @@ pub fn validate(stack: &Stack) -> Result<(), ApiError> {
         let refuse = |reason: String| ApiError::new(400, format!("service {name}: {reason}"));
         check_count(name, spec, replicas.unwrap_or(1))?;
         stateful::validate(stack, spec).map_err(refuse)?;
+        schedule::validate(spec).map_err(refuse)?;
         if !name.as_str().starts_with(stack.name.as_str()) {
             return Err(refuse(format!("the name must start with the stack's name, {}", stack.name)));
         }
@@ -238,7 +239,10 @@ pub fn submit(
         let mut version =
             Version { spec, confidential, secrets, submission: read_at.0, ..Version::default() };
         if let Some(old) = catalog.target(name) {
-            let count = definition.replicas.unwrap_or(catalog.services[name].replicas);
+            let count = definition
+                .replicas
+                .or(catalog.services[name].stopped)
+                .unwrap_or(catalog.services[name].replicas);
             volumes::image::inherit(&mut version, old, (&stack.name, name), count);
         }
         report.warnings.extend(volumes::deploy::check(catalog, submission, name, &version.spec)?);
@@ -284,6 +288,8 @@ fn update(
     let (definition, old) = (&stack.services[name], catalog.services.get(name));
     let mut record = old.map_or_else(|| new_record(&stack.name), |old| old.record.clone());
     let mut effects = Vec::new();
+    let stopped = record.stopped.take();
+    record.replicas = stopped.unwrap_or(record.replicas);
     match catalog.target(name) {
         None => effects.push("create".to_owned()),
         Some(target) => {
@@ -297,8 +303,9 @@ fn update(
         }
     }
     let is_new_version = !effects.is_empty();
+    effects.extend(stopped.map(|_| "start".to_owned()));
     if let Some(count) = definition.replicas.filter(|count| *count != record.replicas) {
-        effects.extend(old.map(|old| format!("scale from {} to {count}", old.replicas)));
+        effects.extend(old.map(|_| format!("scale from {} to {count}", record.replicas)));
         record.replicas = count;
     }
     if definition.backup != record.backup {
@@ -340,7 +347,9 @@ fn reason_to_deploy(
 ) -> Option<String> {
     let image = template::image(&version.spec);
     let has_failed = record.is_deploying() && record.failure.is_some();
-    let pulls = image.as_ref().is_some_and(|(_, policy)| options.pull || *policy == PullPolicy::Always);
+    let pulls = image.as_ref().is_some_and(|(image, policy)| {
+        crate::images::id_of(image).is_none() && (options.pull || *policy == PullPolicy::Always)
+    });
     if !pulls && !has_failed && image == template::image(&target.spec) {
         version.image.clone_from(&target.image);
         version.inspected = target.inspected;
@@ -375,6 +384,8 @@ fn new_record(stack: &Name) -> ServiceRecord {
         removing: false,
         network: Default::default(),
         backup: Default::default(),
+        stopped: None,
+        runs: None,
     }
 }
 
@@ -386,7 +397,8 @@ fn orphans<'a>(
 ) -> Result<(Vec<Txn>, Vec<&'a Name>), ApiError> {
     let (mut txns, mut removed) = (Vec::new(), Vec::new());
     for (name, record) in catalog.services.iter().filter(|(_, it)| it.stack == stack.name && !it.removing) {
-        if stack.services.contains_key(name) || options.inactive.contains(name) {
+        let is_one_off = catalog.target(name).is_some_and(|it| it.spec.one_off);
+        if stack.services.contains_key(name) || options.inactive.contains(name) || is_one_off {
             continue;
         }
         if options.remove_orphans {

@@ -43,6 +43,9 @@ pub(super) fn unit(stack: &Name, service: &Name, version: &Version, replica: &Re
 /// The options that run one slot of a version, on any machine.
 pub(super) fn workload(stack: &Name, service: &Name, version: &Version, slot: u32) -> Vec<UnitOption> {
     let mut options = match &version.spec.workload {
+        Workload::Container(_) if version.spec.one_off => {
+            container_unit::run_attached(&instance(stack, service, version, slot))
+        }
         Workload::Container(_) => container_unit::run(&instance(stack, service, version, slot)),
         Workload::Unit(text) => with_routes(from_text(text, version), &version.spec.network.routes),
     };

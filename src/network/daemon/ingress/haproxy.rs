@@ -21,6 +21,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::certificates::Certificates;
 
 const DIRECTORY: &str = "/run/netd/proxy";
+/// The socket of HAProxy's runtime API.
 pub const ADMIN_SOCKET: &str = "/run/netd-proxy/admin.sock";
 const LIST: &str = "/run/netd/proxy/certificates.list";
 /// A self-signed certificate for hosts that have none yet.

@@ -157,3 +157,26 @@ fn a_slot_keeps_its_address_on_its_machine() {
     state.cluster.endpoints.clear();
     assert_eq!(attach(&mut state, "db@4"), first);
 }
+
+#[test]
+fn a_large_cluster_exchanges_readiness_only_where_the_records_may_be_wrong() {
+    let (mut state, mut receiver) = (database(false, true), readiness::Receiver::default());
+    let uncertain = |state: &State, is_store_current| readiness::uncertain(state, is_store_current).count();
+    assert_eq!([uncertain(&state, true), uncertain(&state, false)], [0, 1]);
+
+    state.unreachable.insert(REMOTE);
+    receiver.advance(&mut state, true);
+    assert_eq!(uncertain(&state, true), 0);
+    state.unreachable.clear();
+    assert!(backends(&state).is_empty(), "its record may name a former primary");
+    assert_eq!(uncertain(&state, true), 1);
+    let message = readiness::ReplicaId::of(remote(&mut state));
+    state.announcements.insert(REMOTE, [message].into());
+    assert_eq!((backends(&state), uncertain(&state, true)), (vec![17], 0));
+
+    assert!(!readiness::is_unrecorded(&state));
+    state.set_readiness("web@1", true).unwrap();
+    assert!(readiness::is_unrecorded(&state));
+    state.cluster.endpoints.insert("a".into(), state.endpoints.clone());
+    assert!(!readiness::is_unrecorded(&state));
+}

@@ -51,7 +51,7 @@ fn connections_to_a_lost_machine_are_reset_once_another_replica_can_take_over() 
     ];
     for (name, local, silent_s, backend, want) in cases {
         let (mut state, mut liveness) = (two_replicas(local, Health::Healthy), Liveness::default());
-        (0..silent_s * 1000 / PROBE_INTERVAL.as_millis()).for_each(|_| liveness.probed([REMOTE].into_iter()));
+        (0..silent_s * 1000 / PROBE_INTERVAL.as_millis()).for_each(|_| drop(liveness.advance(&state)));
         (state.unreachable, state.lost) = (liveness.unreachable(), liveness.lost());
         let [source, destination, backend] =
             ["10.212.16.9:9", "10.212.0.9:1", backend].map(|it| it.parse().unwrap());

@@ -1,20 +1,23 @@
-//! Partitions and formats data disks.
+//! Partitions, encrypts and formats data disks.
 //!
 //! Each step is journaled before it starts and after it ends. A finished step never runs again, so a wipe happens
 //! once. An interrupted step is repeated as it was planned, because its own remains would look like data.
 
 mod device;
+mod luks;
 mod partitions;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use proa_provision_model::{Disk, Filesystem, Storage};
+use proa_key::Keys;
+use proa_provision_model::{Disk, Filesystem, Luks, Storage};
 use serde::{Deserialize, Serialize};
 
 use crate::system::{self, About, Mounts, run, run_with_input, say, systemctl};
 use crate::{Result, plan};
 use device::{Contents, Device};
+pub use luks::add_volume;
 use partitions::{Geometry, Table};
 
 const JOURNAL: &str = "/var/lib/proa/provision/storage.json";
@@ -41,16 +44,24 @@ struct Step {
 #[derive(Clone, Copy, Serialize)]
 enum Item<'a> {
     Disk(&'a Disk),
+    Luks(&'a Luks),
     Filesystem(&'a Filesystem),
 }
 
 impl<'a> Item<'a> {
     fn all(storage: &'a Storage) -> impl Iterator<Item = Self> {
-        storage.disks.iter().map(Self::Disk).chain(storage.filesystems.iter().map(Self::Filesystem))
+        storage
+            .disks
+            .iter()
+            .map(Self::Disk)
+            .chain(storage.luks.iter().map(Self::Luks))
+            .chain(storage.filesystems.iter().map(Self::Filesystem))
     }
 
     fn device(self) -> &'a str {
-        let (Self::Disk(Disk { device, .. }) | Self::Filesystem(Filesystem { device, .. })) = self;
+        let (Self::Disk(Disk { device, .. })
+        | Self::Luks(Luks { device, .. })
+        | Self::Filesystem(Filesystem { device, .. })) = self;
         device
     }
 
@@ -67,18 +78,31 @@ impl<'a> Item<'a> {
     /// The step that remains to be done.
     fn plan(self, storage: &Storage, journal: &Journal) -> Result<Option<(Device, Step)>> {
         let device = self.find(journal)?;
+        let was_erased = |item: Item| journal.get(&item.key()).is_some_and(|step| step.erase);
+        // A new partition has the remains of the old table's data, and a new LUKS volume reads as random bytes.
+        let is_new = storage
+            .disks
+            .iter()
+            .any(|it| was_erased(Item::Disk(it)) && device.is_part_of(&it.device))
+            || storage.luks.iter().any(|it| was_erased(Item::Luks(it)) && device.is_part_of(&it.paths()[0]));
+        let contents = |wipe_unknown: bool| {
+            device.contents().map(|it| {
+                if it == Contents::Unknown && (is_new || wipe_unknown) { Contents::Blank } else { it }
+            })
+        };
         let step = match (journal.get(&self.key()), self) {
             (Some(step), _) if step.identity != device.identity() => {
                 return Err("the name now refers to another disk; use a name in /dev/disk/by-id".into());
             }
             (Some(step), _) => Some(step.clone()).filter(|step| !step.is_done),
             (None, Self::Disk(disk)) => plan_table(disk, &device)?,
+            (None, Self::Luks(volume)) => luks::plan(
+                volume,
+                &contents(volume.wipe_unknown)?,
+                "set wipeVolume, wipeFilesystem or overwrite",
+            )?,
             (None, Self::Filesystem(filesystem)) => {
-                let was_erased = |disk| journal.get(&Item::Disk(disk).key()).is_some_and(|step| step.erase);
-                let is_wiped = filesystem.wipe_unknown
-                    || storage.disks.iter().any(|disk| was_erased(disk) && device.is_part_of(&disk.device));
-                let contents = Some(device.contents()?).filter(|it| !is_wiped || *it != Contents::Unknown);
-                plan_filesystem(filesystem, &contents.unwrap_or(Contents::Blank))?
+                plan_filesystem(filesystem, &contents(filesystem.wipe_unknown)?)?
             }
         };
         let Some(step) =
@@ -103,7 +127,10 @@ pub fn check(storage: &Storage) -> Result {
         let is_on_changing_disk =
             || Device::find(name).is_ok_and(|it| changing.iter().any(|disk: &&str| it.is_part_of(disk)));
         let is_disk = matches!(item, Item::Disk(_));
-        if !is_disk && !changing.is_empty() && (!Path::new(name).exists() || is_on_changing_disk()) {
+        let is_in_volume = storage.luks.iter().any(|it| it.paths().iter().any(|path| path == name));
+        if is_in_volume
+            || !is_disk && !changing.is_empty() && (!Path::new(name).exists() || is_on_changing_disk())
+        {
             continue;
         }
         if item.plan(storage, &journal).about(name)?.is_some() && is_disk {
@@ -113,23 +140,42 @@ pub fn check(storage: &Storage) -> Result {
     Ok(())
 }
 
-pub fn apply(storage: &Storage) -> Result {
+/// `keys` are the cluster keys of an encrypted machine.
+pub fn apply(storage: &Storage, keys: Option<&Keys>) -> Result {
     let mut journal: Journal = system::load(JOURNAL)?.unwrap_or_default();
     for item in Item::all(storage) {
-        let name = item.device();
-        let Some((device, step)) = item.plan(storage, &journal).about(name)? else { continue };
-        journal.insert(item.key(), step.clone());
-        system::save(JOURNAL, &journal)?;
-        say(format!("{} {name}", if let Item::Disk(_) = item { "partitioning" } else { "formatting" }));
-        let result = execute(&step, &device).about(name);
-        match result {
-            Ok(()) => journal.insert(item.key(), Step { is_done: true, ..step }),
-            // The operator may put data on the device before the next attempt.
-            Err(_) => journal.remove(&item.key()),
-        };
-        system::save(JOURNAL, &journal).and(result)?;
-        settle();
+        apply_item(item, storage, &mut journal)?;
+        if let (Item::Luks(volume), Some(keys)) = (item, keys) {
+            item.find(&journal)
+                .and_then(|device| luks::attach(volume, &device, keys))
+                .about(&volume.device)?;
+        }
     }
+    Ok(())
+}
+
+fn apply_item(item: Item, storage: &Storage, journal: &mut Journal) -> Result {
+    let name = item.device();
+    let Some((device, step)) = item.plan(storage, journal).about(name)? else { return Ok(()) };
+    journal.insert(item.key(), step.clone());
+    system::save(JOURNAL, journal)?;
+    let verb = match item {
+        Item::Disk(_) => "partitioning",
+        Item::Luks(_) => "encrypting",
+        Item::Filesystem(_) => "formatting",
+    };
+    say(format!("{verb} {name}"));
+    let result = match item {
+        Item::Luks(volume) => luks::format(volume, &step, &device),
+        Item::Disk(_) | Item::Filesystem(_) => execute(&step, &device),
+    };
+    match result {
+        Ok(()) => journal.insert(item.key(), Step { is_done: true, ..step }),
+        // The operator may put data on the device before the next attempt.
+        Err(_) => journal.remove(&item.key()),
+    };
+    system::save(JOURNAL, journal).and(result.about(name))?;
+    settle();
     Ok(())
 }
 

@@ -14,9 +14,9 @@ const MAX_EXTENT: u64 = 1 << 40;
 pub type Mounts<'a> = BTreeMap<&'a str, Option<String>>;
 
 pub fn translate<'a>(builder: &mut Builder, section: &Field<'a>) -> Result<Mounts<'a>> {
-    section.get("luks").refuse("Proa cannot encrypt disks; remove this key to store the data unencrypted")?;
     section.get("disks").items().iter().try_for_each(|it| disk(builder, it))?;
     section.get("raid").items().iter().try_for_each(|it| raid(builder, it))?;
+    super::luks::translate(builder, &section.get("luks"))?;
     let mut mounts = Mounts::from([("root", Some(String::new())), ("oem", None)]);
     for item in section.get("filesystems").items() {
         let name = item.get("name").line()?;
@@ -29,18 +29,18 @@ pub fn translate<'a>(builder: &mut Builder, section: &Field<'a>) -> Result<Mount
     Ok(mounts)
 }
 
-fn device(field: &Field) -> Result<String> {
+pub fn device(field: &Field) -> Result<String> {
     Some(files::absolute(field)?)
         .filter(|it| it.starts_with("/dev/"))
         .ok_or_else(|| field.error("expected a path in /dev"))
 }
 
 /// Butane numbers the partitions of a mirrored system disk as `root-1` and `root-2`.
-fn is_root_label(label: &str) -> bool {
+pub fn is_root_label(label: &str) -> bool {
     label.trim_end_matches(|it: char| it.is_ascii_digit() || it == '-').eq_ignore_ascii_case("root")
 }
 
-fn is_skipped(builder: &Builder, device: &str) -> bool {
+pub fn is_skipped(builder: &Builder, device: &str) -> bool {
     device.starts_with(BOOT_DISK) || builder.skipped_devices.contains(device)
 }
 
@@ -137,6 +137,9 @@ fn filesystem(builder: &mut Builder, item: &Field, name: Option<&str>) -> Result
             .skipped_devices
             .extend(label.map(|it| format!("/dev/disk/by-label/{it}")).into_iter().chain([device]));
         return Ok(is_root.then(String::new));
+    }
+    if let Some(volume) = builder.config.storage.luks.iter().find(|it| it.device == device) {
+        return Err(field.get("device").error(&format!("it holds a LUKS volume; use {}", volume.paths()[0])));
     }
     let format = storage::format(&field.get("format"))?;
     let is_mountable = !matches!(format.as_str(), "swap" | "none");

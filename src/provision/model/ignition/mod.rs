@@ -3,6 +3,7 @@
 //! One translator reads both versions, because a configuration may include one of the other version.
 
 mod devices;
+mod luks;
 mod merge;
 mod nodes;
 mod resource;

@@ -39,6 +39,18 @@ impl Table {
         self.rewrite(&changed.entries)
     }
 
+    /// The steps that change a partition's type and attributes together.
+    ///
+    /// # Errors
+    /// As [`Self::change`].
+    pub fn retype(&self, number: u32, type_guid: Guid, attributes: u64) -> Result<Vec<Step>, Fault> {
+        let changed = self.relied.clone().with(number, |partition| {
+            (partition.part_type_guid, partition.flags) =
+                (Uuid::from_bytes_le(type_guid.0).into(), attributes);
+        })?;
+        self.rewrite(&changed.entries)
+    }
+
     /// The steps that give each partition a GUID of its own, made of `random`: a copied table
     /// has those of another disk.
     ///

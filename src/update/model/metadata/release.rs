@@ -36,6 +36,9 @@ pub struct Release {
     pub slot_bytes: u64,
     /// What makes it, 1..=[`PAYLOADS_MAX`], with different names.
     pub payloads: Vec<Payload>,
+    /// Whether it can unlock an encrypted disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unlocks_luks2: bool,
 }
 
 /// One way to a release.

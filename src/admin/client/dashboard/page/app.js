@@ -8,7 +8,7 @@ const RETRY_MS = 2000;
 const AUDIT_INTERVAL_MS = 10000;
 const MENU = PAGES.filter((page) => page.title);
 /** @type {View} */
-const NO_VIEW = { machines: [], services: [], units: [], locks: [], rollouts: [] };
+const NO_VIEW = { machines: [], services: [], volumes: [], units: [], locks: [], rollouts: [] };
 
 /** @type {(id: string) => HTMLElement} */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));

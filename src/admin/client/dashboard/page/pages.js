@@ -8,11 +8,13 @@ const OVERVIEW_ROWS = 6;
 /** @type {(model: Model, id: string) => string} */
 const nameOf = (model, id) => model.names.get(id) ?? id.slice(0, 8);
 /** @type {(image: string | null) => string} */
-const imageName = (image) => image?.split("@")[0] ?? "unit file";
+const imageName = (image) =>
+  image?.split("@")[0].replace(/^localhost\/proa\/(.*:.{12}).{52}$/, "$1") ?? "unit file";
 /** @type {(unixSeconds: number) => string} */
 const ago = (unixSeconds) => `${duration(Date.now() / 1000 - unixSeconds)} ago`;
 /** @type {(machine: Machine) => string} */
-const health = ({ status }) => (!status ? "unreachable" : status.problems.length ? "unhealthy" : "healthy");
+const health = ({ status, locked }) =>
+  locked ? "locked" : !status ? "unreachable" : status.problems.length ? "unhealthy" : "healthy";
 /** @type {(model: Model) => Status[]} */
 const statuses = (model) => model.state.machines.flatMap((machine) => machine.status ?? []);
 
@@ -107,13 +109,73 @@ function machines(model, rows) {
   });
 }
 
+/** @type {(model: Model, service: Service) => Content} */
+function usage(model, service) {
+  const samples = statuses(model).flatMap((status) =>
+    status.services[service.name] ? [status.services[service.name]] : [],
+  );
+  const [cpuMillis, memoryBytes] = [0, 1].map((column) => samples.reduce((sum, it) => sum + it[column], 0));
+  return samples.length
+    ? detailed(`${(cpuMillis / 10).toFixed(1)}% CPU`, `${size(memoryBytes)} memory`)
+    : "–";
+}
+
+/** @type {(model: Model, service: Service) => Backup[]} */
+const backupsOf = (model, service) =>
+  Object.values(model.state.backups?.records ?? {}).filter(
+    (record) => record.isCurrent && record.volume.users.includes(service.name),
+  );
+
+/** @type {(record: Backup) => string} */
+function lastBackup(record) {
+  if (record.method === "excluded") return "not backed up";
+  const saved = record.savedUnixS ? `backup ${ago(record.savedUnixS)}` : "no backup";
+  return record.error ? `${saved}, the last has failed` : saved;
+}
+
+/**
+ * The number of a service's volumes, and the backup that is furthest behind.
+ * @type {(model: Model, service: Service) => Content}
+ */
+function data(model, service) {
+  const count = model.view.volumes.filter((volume) => volume.users.includes(service.name)).length;
+  /** @type {(record: Backup) => number} */
+  const rank = (record) =>
+    record.method === "excluded" ? Infinity : record.error ? 0 : (record.savedUnixS ?? 1);
+  const oldest = backupsOf(model, service).toSorted((a, b) => rank(a) - rank(b))[0];
+  return count
+    ? detailed(`${count} ${count === 1 ? "volume" : "volumes"}`, oldest ? lastBackup(oldest) : "no backup")
+    : "–";
+}
+
+/** @type {(model: Model, service: Service) => Element} */
+function volumes(model, service) {
+  const records = backupsOf(model, service);
+  const items = model.view.volumes.filter((volume) => volume.users.includes(service.name));
+  return table(model, items, {
+    title: "Volumes",
+    empty: "This service has no volumes.",
+    columns: ["Volume", "Machine", "Last backup", "Backup size"],
+    text: (volume) => [volume.id, nameOf(model, volume.machine)],
+    cells: (volume) => {
+      const record = records.find((it) => it.volume.id === volume.id);
+      return [
+        volume.id,
+        nameOf(model, volume.machine),
+        detailed(record ? lastBackup(record) : "no backup", record?.error ?? ""),
+        record?.sizeBytes ? size(record.sizeBytes) : "–",
+      ];
+    },
+  });
+}
+
 /** @type {(model: Model, items: Service[], rows?: number) => Element} */
 function services(model, items, rows) {
   return table(model, items, {
     title: "Services",
     empty: "No services. Deploy one with fleetctl up.",
     rows,
-    columns: ["Service", "State", "Replicas", "Version", "Machines"],
+    columns: ["Service", "State", "Replicas", "Version", "Machines", "Usage", "Data"],
     text: (service) => [service.name, service.state, service.image],
     cells: (service) => {
       const names = [...new Set(service.replicas.map((replica) => nameOf(model, replica.machine)))].sort();
@@ -126,6 +188,8 @@ function services(model, items, rows) {
         progress(service.ready, service.desired),
         `v${service.version}`,
         names.length > 2 ? `${names.length} machines` : names.join(", "),
+        usage(model, service),
+        data(model, service),
       ];
     },
   });
@@ -297,6 +361,7 @@ function service(model) {
       "Replicas",
       model.view.units.filter(({ name }) => replicas.has(name)),
     ),
+    ...found.map((it) => volumes(model, it)),
     deploys(model, found),
   ];
 }

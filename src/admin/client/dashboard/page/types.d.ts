@@ -5,6 +5,8 @@ interface Status {
   uptime_s: number;
   usage: { cpu_percent: number; memory_percent: number; disk_percent: number };
   history: number[][];
+  /** Thousandths of a CPU, and bytes of memory. */
+  services: Record<string, number[]>;
   problems: string[];
   store: { has_quorum: boolean; members: Record<string, string[]>; member: Member | null };
   update: { state: string; percent: number; error: string; group: string };
@@ -26,6 +28,7 @@ interface Machine {
   metadata: Record<string, string>;
   member: string | null;
   status: Status | null;
+  locked?: { reason: string };
 }
 
 interface Service {
@@ -49,9 +52,25 @@ interface Unit {
   restarts?: number;
 }
 
+interface Volume {
+  id: string;
+  machine: string;
+  users: string[];
+}
+
+interface Backup {
+  volume: Volume;
+  isCurrent: boolean;
+  method: string;
+  savedUnixS: number | null;
+  sizeBytes: number | null;
+  error: string | null;
+}
+
 interface View {
   machines: { id: string; state?: string }[];
   services: Service[];
+  volumes: Volume[];
   units: Unit[];
   locks: { group: string; holder: string; since_unix_s: number | null }[];
   rollouts: { group: string; channel: string; version: string; is_paused: boolean; halt: string | null }[];
@@ -63,6 +82,7 @@ interface State {
   error: string | null;
   machines: Machine[];
   view: View | null;
+  backups?: { records: Record<string, Backup> } | null;
   findings: { severity: string; kind: string; cause: string; remedy: string }[];
 }
 

@@ -6,7 +6,7 @@ import { element } from "./dom.js";
 const PAGE_ROWS = 50;
 export const RESOURCES = ["CPU", "Memory", "Disk"];
 const GOOD = new Set(["healthy", "running", "active", "completed", "leader", "follower", "current"]);
-const BAD = new Set(["error", "failed", "unreachable", "unhealthy", "halted", "down"]);
+const BAD = new Set(["error", "failed", "locked", "unreachable", "unhealthy", "halted", "down"]);
 const NEUTRAL = new Set(["idle", "inactive", "stopped", "replaced"]);
 
 /** @type {(text: string, tone?: string) => Element} */

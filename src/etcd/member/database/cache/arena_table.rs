@@ -84,11 +84,23 @@ impl ArenaTable {
     /// Inserts or replaces the entry of a prefix if `is_wanted`, which is called under the shard's lock
     /// and told whether the prefix has an entry.
     pub fn put(&self, entry: CachedEntry<'_>, is_wanted: impl FnOnce(bool) -> bool) {
+        self.put_if(entry, |is_cached, _| is_wanted(is_cached));
+    }
+
+    /// Replaces the entry of a prefix, but inserts one only until the shard's first arena is full.
+    pub fn offer(&self, entry: CachedEntry<'_>) {
+        self.put_if(entry, |is_cached, shard| {
+            let size = shard.young.size() + entry.size() + OFFSET_BYTES;
+            is_cached || (shard.old.bytes.is_empty() && size <= self.arena_bytes)
+        });
+    }
+
+    fn put_if(&self, entry: CachedEntry<'_>, is_wanted: impl FnOnce(bool, &Shard) -> bool) {
         let prefix = entry.prefix();
         let (mut shard, hash) = self.shard(prefix);
         let young = shard.young.find(hash, prefix);
         let old = if young.is_none() { shard.old.find(hash, prefix) } else { None };
-        if !is_wanted(young.or(old).is_some()) {
+        if !is_wanted(young.or(old).is_some(), &shard) {
             return;
         }
         let is_too_long = entry.key.len().max(entry.record.len()) > usize::from(u16::MAX)
@@ -241,6 +253,18 @@ mod tests {
             shard.young.size() + shard.old.size()
         };
         assert!(entries.shards.iter().map(bytes).sum::<usize>() <= 1 << 20);
+    }
+
+    #[test]
+    fn offered_entries_fill_free_memory_and_evict_nothing() {
+        let entries = ArenaTable::new(1 << 20, SeededHasher::new(1));
+        let offer = |number, write| {
+            entries.offer(CachedEntry { key: &key(number, write).0, record: &[0; 100], write });
+        };
+        (0..20_000).for_each(|number| offer(number, 1));
+        offer(0, 2);
+        let write = |number| entries.get(&key(number, 1).1, |entry| entry.write);
+        assert_eq!([0, 1, 19_999].map(write), [Some(2), Some(1), None]);
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! Every write and every read of one key needs that version, and RocksDB finds it with an iterator over all
 //! its files. A write needs only the *head*, the record without its value, so heads are cached for every key
-//! that is written or read. Whole records are cached for keys that are read.
+//! that is written or read. Whole records are cached for keys that are read, and for written ones while
+//! half of their memory is unused: a first read from RocksDB costs more than the rest of its request.
 
 use proa_etcd_store::{Entry, Writes, without_value};
 
@@ -82,8 +83,8 @@ impl NewestVersions {
     fn replace(&self, entry: CachedEntry<'_>, on_uncached: impl Fn(&[u8])) {
         let prefix = key_prefix(entry.key);
         if entry.record.len() <= MAX_RECORD_BYTES {
-            // Only for keys that are read: the others would evict them.
-            self.records.put(entry, |is_cached| is_cached);
+            // Keys that are only written must not evict those that are read.
+            self.records.offer(entry);
         } else {
             self.records.remove(prefix, |_| true);
         }

@@ -14,7 +14,7 @@ const MISSES_BEFORE_SCAN: u64 = 10_000;
 pub(crate) struct CacheOptions {
     /// Newest versions without their values, some 60 bytes for each key.
     pub heads_bytes: usize,
-    /// Newest versions with their values, of keys that were read.
+    /// Newest versions with their values. Keys that were only written use at most half.
     pub records_bytes: usize,
     /// The Bloom filter, ten bits for each key.
     pub bloom_filter_bytes: usize,

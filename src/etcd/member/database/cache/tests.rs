@@ -181,16 +181,17 @@ fn readers_that_take_views_during_writes_read_what_their_snapshots_hold() {
 }
 
 #[test]
-fn a_write_caches_the_head_and_a_read_the_record() {
-    let (database, _dir) = cached(&Writes::default(), options(1 << 20, 1 << 20));
+fn a_read_or_a_write_caches_the_head_and_the_record() {
+    let (database, _dir) = cached(&[version(0, 1, 9)].into_iter().collect(), options(1 << 20, 1 << 20));
     let [from, end] = bounds(0);
     let in_cache = |part| database.cache.versions.get(&from, database.cache.last_write(), part);
-    database.write(&[version(0, 1, 9)].into_iter().collect());
-    assert_eq!([Part::Head, Part::Record].map(in_cache), [Some(version(0, 1, 0)), None]);
+    assert_eq!([Part::Head, Part::Record].map(in_cache), [None, None]);
     database.snapshot().first(&from, &end);
-    assert_eq!(in_cache(Part::Record), Some(version(0, 1, 9)));
-    database.write(&[version(0, 2, 9)].into_iter().collect());
+    assert_eq!([Part::Head, Part::Record].map(in_cache), [Some(version(0, 1, 0)), Some(version(0, 1, 9))]);
+    database.write(&[version(0, 2, 9), version(1, 2, 9)].into_iter().collect());
     assert_eq!(in_cache(Part::Record), Some(version(0, 2, 9)));
+    let unread = database.cache.versions.get(&bounds(1)[0], database.cache.last_write(), Part::Record);
+    assert_eq!(unread, Some(version(1, 2, 9)));
 }
 
 #[test]

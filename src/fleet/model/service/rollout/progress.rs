@@ -142,6 +142,7 @@ impl Rollout<'_, '_> {
         for number in self.live() {
             let replica = self.replicas[&number];
             if replica.phase == Phase::Running && self.has_finished(number) && !self.writes.is_full() {
+                self.replicas.insert(number, Replica { must_run: true, ..replica });
                 self.set_phase(number, Phase::Completed);
                 self.log(format!("{} has finished", unit_name(self.name, number)));
             }

@@ -11,7 +11,7 @@ use crate::service::memory::Need;
 use crate::service::observation::{Health, Observation};
 use crate::service::placement::{Request, Unfit};
 use crate::service::records::{Phase, Replica, Waiting, unit_name};
-use crate::service::spec::Workload;
+use crate::service::spec::{Spec, Workload};
 use crate::service::volumes::{self, Group, operations, site};
 use crate::service::{sidecars, template};
 
@@ -58,6 +58,21 @@ impl Rollout<'_, '_> {
 
     pub(super) fn is_alive(&self, machine: MachineId) -> bool {
         self.context.cluster.machines().contains_key(&machine)
+    }
+
+    /// Whether a replica is replaced before its machine's lease has expired. It may still be running, so this
+    /// excludes all replicas that must not overlap with their successors.
+    fn is_unreachable(&self, replica: &Replica) -> bool {
+        let (cluster, spec) = (self.context.cluster, &self.version(replica.version).spec);
+        let may_overlap = |it: &Spec| !(it.is_bound() || it.stateful || it.at_most_once || it.job);
+        cluster.is_unreachable(replica.machine)
+            && may_overlap(spec)
+            && may_overlap(&self.target().spec)
+            && !sidecars::is_held(cluster, spec, replica.machine)
+    }
+
+    fn needs_failover(&self, replica: &Replica) -> bool {
+        (self.context.is_lost)(replica.machine) || self.is_unreachable(replica)
     }
 
     /// Stops surplus replicas and creates the next new ones. Returns whether all run the target version.
@@ -138,7 +153,14 @@ impl Rollout<'_, '_> {
         // A rollback may return to a version that cannot have the current count.
         let mut versions = self.record.stable.into_iter().chain([self.record.target]);
         let has_one_writer = versions.any(|version| volumes::writes(&self.version(version).spec));
-        let wanted = self.record.replicas.min(if has_one_writer { 1 } else { u32::MAX }) as usize;
+        let limit = if self.is_idle() {
+            0
+        } else if has_one_writer {
+            1
+        } else {
+            u32::MAX
+        };
+        let wanted = self.record.replicas.min(limit) as usize;
         while self.slots().len() > wanted && !self.writes.is_full() {
             let slots = self.slots();
             let counts = self.count_by_machine(slots.values().copied());
@@ -163,6 +185,10 @@ impl Rollout<'_, '_> {
 
     /// Stops the replicas on ineligible machines. Returns the eligible machines without one.
     fn resize_global(&mut self, may_roll: bool) -> Vec<Option<MachineId>> {
+        if self.is_idle() {
+            self.live().into_iter().for_each(|number| self.stop(number, "the service is stopped"));
+            return Vec::new();
+        }
         let target = &self.target().spec.placement.constraints;
         for number in self.live() {
             let Replica { machine, version, .. } = self.replicas[&number];
@@ -200,7 +226,9 @@ impl Rollout<'_, '_> {
                 .all(|volume| self.pin(&volume).is_some_and(|pin| pin.machine == machine));
             return (!is_here).then_some("its volumes were unpinned");
         }
-        if !self.is_alive(machine) {
+        if self.is_unreachable(replica) {
+            Some("its machine is unreachable")
+        } else if !self.is_alive(machine) {
             (self.context.is_lost)(machine).then_some("its machine is down")
         } else if self.context.cluster.is_draining(machine)
             && !sidecars::is_held(self.context.cluster, spec, machine)
@@ -281,7 +309,7 @@ impl Rollout<'_, '_> {
         {
             if it.phase >= Phase::Running {
                 wave.ready.insert(number);
-            } else if !(self.context.is_lost)(it.machine) && !is_written_off(number) {
+            } else if !self.needs_failover(it) && !is_written_off(number) {
                 wave.in_flight.insert(number);
             }
         }
@@ -299,9 +327,7 @@ impl Rollout<'_, '_> {
         let is_resolving = self.is_unresolved(version) && in_flight > 0;
         let is_turn = !is_resolving && (policy.parallelism == 0 || in_flight < policy.parallelism as usize);
         match old {
-            Some(old) if !(self.context.is_lost)(old.machine) => {
-                (self.is_due() && is_turn).then_some(version)
-            }
+            Some(old) if !self.needs_failover(&old) => (self.is_due() && is_turn).then_some(version),
             _ if is_turn || (is_proven && !is_resolving) => Some(version),
             // Failover waits for nothing, but must not spread a version that is still on trial.
             Some(_) => stable,
@@ -364,7 +390,9 @@ impl Rollout<'_, '_> {
             };
             self.context.machines.choose(&request).map(|machine| (machine, stop_first))
         };
-        let mut chosen = choose(is_exclusive || self.policy().stop_first);
+        // An unreachable machine cannot confirm a stop.
+        let can_stop = old.is_none_or(|old| !self.is_unreachable(&old));
+        let mut chosen = choose(is_exclusive || (self.policy().stop_first && can_stop));
         // Without room for one more replica, and none about to be freed, the old one makes room.
         if chosen.is_err() && self.replicas.len() == self.slots().len() {
             chosen = choose(true);

@@ -43,8 +43,9 @@ pub(crate) fn check(
     )?;
     let conflict = |reason: String| ApiError::new(409, format!("service {service}: {reason}"));
     let mut warnings = replicas::check_conversion(catalog, submission, service, spec).map_err(conflict)?;
-    let count =
-        submission.stack.services[service].replicas.or(catalog.services.get(service).map(|it| it.replicas));
+    let count = submission.stack.services[service]
+        .replicas
+        .or(catalog.services.get(service).map(|it| it.stopped.unwrap_or(it.replicas)));
     for slot in spec.slots(count.unwrap_or(1)) {
         let (old, spec) = (old.map(|it| it.for_slot(slot)), &*spec.for_slot(slot));
         for volume in &spec.volumes {

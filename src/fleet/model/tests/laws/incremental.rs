@@ -70,6 +70,8 @@ enum Change {
     Evict(u128, u8),
     Uncordon(u128),
     Degrade(u128, u8),
+    /// The votes of the machines in this bit set against one machine.
+    Suspect(u128, u8),
     Reboot(u128),
     Break(u128),
     Up(usize, &'static str, u32, usize),
@@ -96,6 +98,7 @@ fn change() -> impl Strategy<Value = Change> {
         2 => (machine(), unit()).prop_map(|(m, u)| Change::Evict(m, u)),
         2 => machine().prop_map(Change::Uncordon),
         1 => (machine(), unit()).prop_map(|(m, u)| Change::Degrade(m, u)),
+        3 => (machine(), 0..16u8).prop_map(|(m, voters)| Change::Suspect(m, voters)),
         1 => machine().prop_map(Change::Reboot),
         1 => machine().prop_map(Change::Break),
         6 => (index(), image, 1..6u32, 0..SPECS.len()).prop_map(|(s, i, n, k)| Change::Up(s, i, n, k)),
@@ -136,6 +139,15 @@ fn make(world: &mut Simulation, change: &Change) {
             it.degraded =
                 Some(Degradation { reason: "full".into(), returned: [format!("u{unit}.service")].into() });
         }),
+        Change::Suspect(number, voters) => {
+            for voter in (1..=MACHINES).filter(|it| *it != number) {
+                store.vote(
+                    voter,
+                    Vec::from_iter((voters >> (voter - 1) & 1 == 1).then_some(number)).as_slice(),
+                    2,
+                );
+            }
+        }
         Change::Reboot(number) => {
             store.edit_machine(number, |it| it.recovery = Some(Recovery::Early));
             world.reboot(number);

@@ -3,6 +3,7 @@
 mod completion;
 mod disruption;
 mod exhaustive;
+mod failover;
 mod scenarios;
 pub mod simulation;
 mod submissions;

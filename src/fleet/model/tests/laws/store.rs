@@ -10,6 +10,7 @@ use proa_fleet_model::registry::{
     Millis, Revision, StateRecord,
 };
 use proa_fleet_model::service::spec::Resources;
+use proa_fleet_model::suspicion::Votes;
 use proa_fleet_model::txn::{self, Guard, MAX_TXN_OPS, Op, Txn};
 use proa_fleet_model::unit_file::UnitFile;
 use proa_fleet_model::unit_name::UnitName;
@@ -84,6 +85,13 @@ impl Store {
         }
     }
 
+    /// Sets the machines that a machine cannot reach.
+    pub fn vote(&mut self, voter: u128, suspects: &[u128], quorum: usize) {
+        let machines = suspects.iter().map(|it| machine(*it).to_string()).collect();
+        self.commit(&Txn::default());
+        self.edit_machine(voter, |it| it.unreachable = Votes { machines, quorum });
+    }
+
     /// Replaces all keys. As in `proactl restore`, the revision keeps growing.
     pub fn restore(&mut self, snapshot: &Self) {
         *self = Self { revision: self.revision + 1000, ..snapshot.clone() };
@@ -109,6 +117,7 @@ impl Store {
             boot: String::new(),
             degraded: None,
             recovery: None,
+            unreachable: Default::default(),
             host: Some(Host {
                 name: format!("host{number}"),
                 volumes: false,

@@ -48,6 +48,7 @@ fn release() -> Release {
         minimum: "0.1.0".parse().expect("a version"),
         root_hash: Sha256::of(b"0.2.0"),
         slot_bytes: 45056,
+        unlocks_luks2: false,
         payloads: vec![payload("proa-0.2.0.gz", None), payload("proa-0.1.0-0.2.0.delta", Some(old))],
     }
 }

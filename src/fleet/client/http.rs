@@ -107,7 +107,7 @@ fn adopt(number: u32) -> Result<Listener, CannotListen> {
     Listener::inherit(fd).map_err(failed)
 }
 
-/// Answers requests until `stop`, and then those under way. Each has the [`proa_key::Role`] of who
+/// Answers requests until `stop`, and then those under way. Each has the `Role` of who
 /// sends it among its extensions: everybody may do everything who reaches the socket, and, unless
 /// there is `tls`, who reaches the address.
 pub async fn serve<F, Fut>(

@@ -1,0 +1,300 @@
+//! Gives the services of a project their built or loaded images, and `fleetctl build`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use argh::{ArgsInfo, FromArgs};
+use flate2::{Compression, read::GzEncoder};
+use http::Method;
+use proa_admin_client::About;
+use proa_admin_client::build_context::{self, Context, Listing};
+use proa_base::secret::SecretBytes;
+use proa_compose::{Dockerfile, Secret};
+use proa_fleet_model::images::job::{self, Job};
+use proa_fleet_model::images::{self, Digest, canonical_name};
+use proa_fleet_model::service::{container::PullPolicy, name::Name, spec::Workload};
+
+use super::{Error, Loaded, Remote, Selection, image, load_project, message, statuses};
+
+/// Build the images of a Compose project in the cluster, without deploying them.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "build")]
+pub struct Build {
+    /// run every step again
+    #[argh(switch)]
+    no_cache: bool,
+    /// set a build argument, or pass on the variable of that name; can be repeated
+    #[argh(option, arg_name = "name[=value]")]
+    build_arg: Vec<String>,
+    /// pull newer base images
+    #[argh(switch)]
+    pull: bool,
+    /// services (default: all that have a build section)
+    #[argh(positional)]
+    services: Vec<String>,
+}
+
+/// The flags that affect builds.
+#[derive(Clone, Copy, Default)]
+pub struct Wishes {
+    /// Also builds the services that have an image to pull.
+    pub optional: bool,
+    /// Prefers newer images in registries.
+    pub pull: bool,
+    pub no_cache: bool,
+    /// Only looks for earlier builds.
+    pub dry_run: bool,
+}
+
+pub async fn run(remote: &Remote, selection: &Selection, args: &Build) -> Result<u8, Vec<Error>> {
+    let mut loaded = load_project(selection, &args.services)?;
+    let work = async {
+        let named = loaded.services(&args.services).map_err(message)?;
+        if let Some(name) = named.iter().find(|it| !loaded.builds.contains_key(it)) {
+            return Err(message(format!("service {name} has no build section")));
+        }
+        loaded.retain(
+            &loaded.builds.keys().filter(|it| named.is_empty() || named.contains(it)).cloned().collect(),
+        );
+        for (name, value) in crate::fleetctl::exec::variables(&args.build_arg)? {
+            loaded.builds.values_mut().for_each(|it| it.options.push(format!("--build-arg={name}={value}")));
+        }
+        resolve(
+            remote,
+            &mut loaded,
+            Wishes { optional: true, pull: args.pull, no_cache: args.no_cache, dry_run: false },
+        )
+        .await?;
+        for (name, service) in &loaded.stack.services {
+            if let Workload::Container(container) = &service.spec.workload {
+                println!("{name}: {}", images::abbreviate(&container.image));
+            }
+        }
+        Ok(())
+    };
+    work.await.map(|()| 0).map_err(|error| vec![error])
+}
+
+/// A build whose local input has been checked.
+struct Input<'a> {
+    build: &'a proa_compose::Build,
+    /// The main context, and those of `job.contexts`.
+    contexts: Vec<Context>,
+    dockerfile: Option<PathBuf>,
+    secret_files: Vec<std::fs::Metadata>,
+    job: job::Build,
+    /// The image for each name that the Dockerfile uses. Those that are not the cluster's are left to podman.
+    bases: BTreeMap<String, String>,
+}
+
+impl<'a> Input<'a> {
+    fn read(build: &'a proa_compose::Build, loaded: &Loaded) -> proa_admin_client::Result<Self> {
+        build.warnings.iter().for_each(|it| eprintln!("WARNING: {it}"));
+        build.errors.first().map_or(Ok(()), |it| Err(it.to_string()))?;
+        let (mut contexts, mut job) = (
+            vec![Context::open(&build.context)?],
+            job::Build { options: build.options.clone(), ..Default::default() },
+        );
+        let dockerfile;
+        (dockerfile, job.dockerfile) = match &build.dockerfile {
+            Dockerfile::Inline(text) => (None, text.clone()),
+            Dockerfile::Path(path) => {
+                let path = contexts[0].directory.join(path);
+                (Some(path.clone()), build_context::read_text(&path)?)
+            }
+        };
+        job.dockerfile = proa_compose::dockerfile::without_link(&job.dockerfile);
+        let mut bases = proa_compose::dockerfile::images(&job.dockerfile, &job.options);
+        for (name, location) in &build.contexts {
+            bases.remove(name);
+            if let Some(service) = location.strip_prefix("service:") {
+                let base = loaded
+                    .builds
+                    .iter()
+                    .find(|(it, _)| it.as_str() == format!("{}-{service}", loaded.stack.name));
+                bases.insert(
+                    name.clone(),
+                    base.ok_or_else(|| format!("{location} is not an active service with a build section"))?
+                        .1
+                        .name
+                        .clone(),
+                );
+            } else if let Some(image) = location.strip_prefix("docker-image://") {
+                bases.insert(name.clone(), image.to_owned());
+            } else {
+                contexts.push(Context::open(location)?);
+                job.contexts.push(name.clone());
+            }
+        }
+        let mut secret_files = Vec::new();
+        for (id, secret) in &build.secrets {
+            let value = match secret {
+                Secret::Value(value) => value.clone(),
+                Secret::File(path) => {
+                    secret_files
+                        .push(std::fs::metadata(path).about(format!("cannot read the secret {path}"))?);
+                    SecretBytes(build_context::read_bytes(Path::new(path))?)
+                }
+            };
+            job.secrets.insert(id.clone(), value);
+        }
+        Ok(Self { build, contexts, dockerfile, secret_files, job, bases })
+    }
+
+    fn list(&self, secret_files: &[std::fs::Metadata]) -> proa_admin_client::Result<Vec<Listing<'_>>> {
+        let dockerfiles = [self.dockerfile.as_deref()].into_iter().chain(std::iter::repeat(None));
+        self.contexts
+            .iter()
+            .zip(dockerfiles)
+            .map(|(context, dockerfile)| context.list(dockerfile, secret_files))
+            .collect()
+    }
+}
+
+/// Runs the builds that the stack's services need, and replaces the names of the cluster's images by references.
+pub async fn resolve(remote: &Remote, loaded: &mut Loaded, wishes: Wishes) -> Result<(), Error> {
+    let inputs = read_inputs(loaded, wishes)?;
+    // One service's secret may be in the context of another.
+    let secret_files = Vec::from_iter(inputs.values().flat_map(|it| it.secret_files.clone()));
+    for (name, input) in &inputs {
+        input.list(&secret_files).map_err(|error| message(format!("{name}: {error}")))?;
+    }
+    let (mut references, mut built) =
+        (loaded_images(remote, loaded, inputs.is_empty()).await?, BTreeMap::new());
+    let uploaded = references.clone();
+    while built.len() < inputs.len() {
+        let pending = || inputs.iter().filter(|(name, _)| !built.contains_key(*name));
+        let is_base_of = |base: &Input, other: &Input| {
+            other.bases.values().any(|it| canonical_name(it) == canonical_name(&base.build.name))
+        };
+        let next = pending()
+            .find(|(name, input)| !pending().any(|(other, base)| other != *name && is_base_of(base, input)));
+        let (name, input) =
+            next.ok_or_else(|| message("the project's images are based on each other in a cycle"))?;
+        let reference = build(remote, name, (input, &secret_files), &references, wishes)
+            .await
+            .map_err(|error| message(format!("cannot build {name}: {error}")))?;
+        references.insert(canonical_name(&input.build.name), reference.clone());
+        built.insert(name.clone(), reference);
+    }
+    drop(inputs);
+    for (name, service) in &mut loaded.stack.services {
+        let Workload::Container(container) = &mut service.spec.workload else { continue };
+        let known = canonical_name(&container.image);
+        // As in Docker, `pull_policy: always` prefers the registry to a loaded image.
+        let shared = references
+            .get(&known)
+            .filter(|it| container.pull != PullPolicy::Always || uploaded.get(&known) != Some(it));
+        if let Some(reference) = built.get(name).or(shared) {
+            (container.image, container.pull) = (reference.clone(), PullPolicy::Never);
+        }
+    }
+    Ok(())
+}
+
+/// The builds of the stack's services, and those whose images they use.
+fn read_inputs(loaded: &Loaded, wishes: Wishes) -> Result<BTreeMap<Name, Input<'_>>, Error> {
+    let enabled = || loaded.builds.iter().filter(|(_, it)| wishes.optional || !it.is_optional);
+    let producers = |image: &str| {
+        Vec::from_iter(enabled().filter(|(_, it)| canonical_name(&it.name) == canonical_name(image)))
+    };
+    let (mut queue, mut inputs) = (
+        Vec::from_iter(enabled().filter(|(name, _)| loaded.stack.services.contains_key(name))),
+        BTreeMap::new(),
+    );
+    for service in loaded.stack.services.values() {
+        if let Workload::Container(container) = &service.spec.workload {
+            queue.extend(producers(&container.image));
+        }
+    }
+    while let Some((name, build)) = queue.pop() {
+        if !inputs.contains_key(name) {
+            let input = Input::read(build, loaded).map_err(|error| message(format!("{name}: {error}")))?;
+            queue.extend(input.bases.values().flat_map(|it| producers(it)));
+            inputs.insert(name.clone(), input);
+        }
+    }
+    Ok(inputs)
+}
+
+/// The references of the loaded images, by name.
+async fn loaded_images(
+    remote: &Remote,
+    loaded: &Loaded,
+    is_optional: bool,
+) -> Result<BTreeMap<String, String>, Error> {
+    let listed = match image::list(remote).await {
+        Ok(listed) => listed,
+        // A cluster without the machine API has none. But a service must not silently change to a registry's image.
+        Err(error) => {
+            let deployed = statuses(remote, Some(loaded.stack.name.as_str())).await?;
+            let uses_any = deployed.iter().any(|it| it.image.as_deref().and_then(images::id_of).is_some());
+            return if is_optional && !uses_any { Ok(BTreeMap::new()) } else { Err(error) };
+        }
+    };
+    Ok(listed
+        .iter()
+        .flat_map(|it| it.image.names.iter().map(|name| (name.clone(), images::reference(name, &it.id))))
+        .collect())
+}
+
+/// The reference of a service's image. The cluster remembers which image an input has produced.
+async fn build(
+    remote: &Remote,
+    name: &Name,
+    (input, secret_files): (&Input<'_>, &[std::fs::Metadata]),
+    references: &BTreeMap<String, String>,
+    wishes: Wishes,
+) -> Result<String, Error> {
+    let (mut job, repository) = (input.job.clone(), &input.build.repository);
+    for (alias, image) in &input.bases {
+        // An image may be based on the registry's image of its own name.
+        let own = references
+            .get(&canonical_name(image))
+            .filter(|_| canonical_name(image) != canonical_name(&input.build.name));
+        // podman expands the variables in the names of a registry's images itself.
+        let renamed = Some(image).filter(|it| *it != alias && !alias.contains('$'));
+        job.images.extend(own.or(renamed).map(|it| (alias.clone(), it.clone())));
+    }
+    // As in Docker, the value of a secret is not part of the cache's key.
+    let settings = serde_json::json!([
+        job.dockerfile,
+        job.options,
+        job.contexts,
+        job.images,
+        Vec::from_iter(job.secrets.keys())
+    ])
+    .to_string();
+    let (archive, source) = input
+        .list(secret_files)
+        .and_then(|it| build_context::archive(&it, settings.as_bytes()))
+        .map_err(message)?;
+    job.options.extend(
+        [(wishes.pull, "--pull=newer"), (wishes.no_cache, "--no-cache")]
+            .iter()
+            .filter(|it| it.0)
+            .map(|it| it.1.to_owned()),
+    );
+    let known: Option<Digest> =
+        remote.json(Method::POST, &format!("/v1/images/sources/{source}"), None).await?;
+    let id = match known.filter(|_| !job.options.iter().any(|it| it == "--no-cache" || it == "--pull=newer"))
+    {
+        Some(id) => id,
+        None if wishes.dry_run => {
+            eprintln!("{name}: build");
+            source
+        }
+        None => {
+            let (path, input) =
+                (format!("builds/{repository}/{source}"), GzEncoder::new(archive, Compression::fast()));
+            let id = image::send(remote, &path, &Job::Build(job), input, &format!("{name} | "))
+                .await?
+                .pop()
+                .ok_or_else(|| message("no image"))?
+                .id;
+            eprintln!("{name}: built {repository}:{id:.12}");
+            id
+        }
+    };
+    Ok(images::reference(repository, &id))
+}

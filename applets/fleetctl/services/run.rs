@@ -1,0 +1,186 @@
+//! `fleetctl run`. Standard output has only the command's own.
+
+use std::time::{Duration, Instant};
+
+use argh::{ArgsInfo, FromArgs};
+use http::Method;
+use proa_base::text::printable;
+use proa_fleet_model::exec::{Frame, Session};
+use proa_fleet_model::service::records::{Phase, Waiting};
+use proa_fleet_model::service::spec::{Definition, Workload};
+use proa_fleet_model::service::submit::{Options, Report, Submission};
+use proa_fleet_model::service::{name::Name, observation::Health, one_off};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{
+    Error, Loaded, Remote, Selection, build, load_project, message, progress, request, statuses, submit,
+};
+use crate::fleetctl::exec;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for which no machine may be able to run the container.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Run a command in a new container of a Compose service, and exit with its status.
+#[derive(FromArgs, ArgsInfo, Debug)]
+#[argh(subcommand, name = "run")]
+pub struct Run {
+    /// remove the container afterwards (always on; accepted for compatibility with Docker Compose)
+    #[argh(switch, long = "rm")]
+    _rm: bool,
+    /// forward standard input (always on; accepted for compatibility with Docker Compose)
+    #[argh(switch, short = 'i', long = "interactive")]
+    _interactive: bool,
+    /// allocate a terminal (default: if standard input and output are terminals)
+    #[argh(switch, short = 't')]
+    tty: bool,
+    /// do not allocate a terminal
+    #[argh(switch, short = 'T')]
+    no_tty: bool,
+    /// run as USER or USER:GROUP, by name or ID
+    #[argh(option, short = 'u')]
+    user: Option<String>,
+    /// set a variable, or pass on the one of that name; can be repeated
+    #[argh(option, short = 'e', arg_name = "name[=value]")]
+    env: Vec<String>,
+    /// absolute path of the working directory
+    #[argh(option, short = 'w', from_str_fn(exec::directory))]
+    workdir: Option<String>,
+    /// program to run in place of the entrypoint; empty for none
+    #[argh(option)]
+    entrypoint: Option<String>,
+    /// do not start the service's dependencies, or wait for them
+    #[argh(switch)]
+    no_deps: bool,
+    /// build the image even if the service has one to pull
+    #[argh(switch)]
+    build: bool,
+    /// service of the project
+    #[argh(positional)]
+    service: String,
+    /// command and its arguments (default: the service's)
+    #[argh(positional)]
+    command: Vec<String>,
+}
+
+impl Run {
+    fn customize(&self, job: &mut Definition) -> Result<(), Error> {
+        job.confidential.environment.extend(exec::variables(&self.env)?);
+        if let Some(entrypoint) = &self.entrypoint {
+            let words = proa_compose::split_words(entrypoint)
+                .ok_or_else(|| message("--entrypoint has an unclosed quote"))?;
+            (job.confidential.entrypoint, job.confidential.command) = (Some(words.words), None);
+        }
+        if !self.command.is_empty() {
+            job.confidential.command = Some(self.command.clone());
+        }
+        if let Workload::Container(container) = &mut job.spec.workload {
+            container.options.extend(self.user.iter().map(|it| format!("--user={it}")));
+            container.options.extend(self.workdir.iter().map(|it| format!("--workdir={it}")));
+        }
+        job.spec.depends_on.retain(|_, _| !self.no_deps);
+        Ok(())
+    }
+}
+
+pub async fn run(remote: &Remote, selection: &Selection, args: &Run) -> Result<u8, Vec<Error>> {
+    let loaded = load_project(selection, std::slice::from_ref(&args.service))?;
+    execute(remote, loaded, args).await.map_err(|error| vec![error])
+}
+
+async fn execute(remote: &Remote, loaded: Loaded, args: &Run) -> Result<u8, Error> {
+    let terminal = exec::terminal([args.tty, args.no_tty])?;
+    let (name, submission) = prepare(remote, loaded, args).await?;
+    let [Ok(mut interrupted), Ok(mut terminated)] =
+        [SignalKind::interrupt(), SignalKind::terminate()].map(signal)
+    else {
+        return Err(message("cannot handle signals"));
+    };
+    let mut warnings = submit(remote, &submission).await?.warnings;
+    // Those about the job would repeat the service's own.
+    warnings.retain(|it| !it.contains(name.as_str()));
+    warnings.iter().for_each(|it| eprintln!("WARNING: {}", printable(it)));
+    let attach = async {
+        let unit = wait_for_replica(remote, &name).await?;
+        let (sender, output) = exec::open(remote, &unit).await?;
+        let status =
+            exec::interact(Frame::Open(Session::Attach(terminal)), terminal.is_some(), sender, output).await;
+        status.map_err(|error| message(format!("{unit}: {error}")))
+    };
+    let result = tokio::select! {
+        result = attach => result,
+        _ = interrupted.recv() => Ok(128 + libc::SIGINT as u8),
+        _ = terminated.recv() => Ok(128 + libc::SIGTERM as u8),
+    };
+    // Otherwise the cluster removes it once it has ended.
+    let _ = request::<Report>(remote, Method::DELETE, &format!("stacks/{name}"), None).await;
+    result
+}
+
+/// The one-off job with the dependencies that are not deployed. Those that are keep their versions.
+async fn prepare(remote: &Remote, mut loaded: Loaded, args: &Run) -> Result<(Name, Submission), Error> {
+    let service = loaded.service(&args.service).map_err(message)?;
+    let mut job = one_off::derive(&loaded.stack.services[&service])
+        .map_err(|it| message(format!("cannot run {service}: {it}")))?;
+    args.customize(&mut job)?;
+    let deployed = statuses(remote, Some(loaded.stack.name.as_str())).await?;
+    let mut names = loaded.with_dependencies(job.spec.depends_on.keys().cloned().collect());
+    let stopped = Vec::from_iter(deployed.iter().filter(|it| it.stopped && names.contains(&it.name)));
+    names.retain(|name| deployed.iter().all(|it| it.name != *name));
+    names.insert(service.clone());
+    loaded.stack.services.insert(service.clone(), job);
+    loaded.retain(&names);
+    build::resolve(remote, &mut loaded, build::Wishes { optional: args.build, ..Default::default() }).await?;
+    for dependency in stopped {
+        eprintln!("{}: start", dependency.name);
+        request::<Report>(remote, Method::POST, &format!("services/{}/start", dependency.name), None).await?;
+    }
+    let suffix = proa_base::random::random().map(u32::from_ne_bytes).map_err(message)?;
+    let (name, mut stack) =
+        (format!("{service}-run-{suffix:08x}").parse::<Name>().map_err(message)?, loaded.stack);
+    let job = stack.services.remove(&service).expect("it was retained");
+    stack.services.keys().for_each(|it| eprintln!("{it}: create"));
+    stack.services.insert(name.clone(), job);
+    Ok((
+        name,
+        Submission {
+            stack,
+            options: Options {
+                inactive: deployed.into_iter().map(|it| it.name).collect(),
+                ..Options::default()
+            },
+        },
+    ))
+}
+
+/// The unit of the job, once it waits for its client.
+async fn wait_for_replica(remote: &Remote, name: &Name) -> Result<String, Error> {
+    let (mut printed, mut placeable) = (None, Instant::now());
+    loop {
+        let job = statuses(remote, Some(name.as_str()))
+            .await?
+            .pop()
+            .ok_or_else(|| message(format!("{name} was removed")))?;
+        if let Some(failure) = &job.failure {
+            progress::print_log(remote, failure).await;
+            return Err(message(&failure.reason));
+        }
+        if let Some(replica) =
+            job.replicas.iter().find(|it| it.phase == Phase::Starting && it.health == Health::Starting)
+        {
+            return Ok(replica.unit.to_string());
+        }
+        match &job.waiting {
+            Some(Waiting::Placement(reason)) if placeable.elapsed() > PLACEMENT_TIMEOUT => {
+                return Err(message(format!("cannot run {name}: {reason}")));
+            }
+            Some(Waiting::Placement(_)) => {}
+            Some(Waiting::Dependency(_)) | None => placeable = Instant::now(),
+        }
+        if let Some(reason) = job.waiting.filter(|it| printed.as_ref() != Some(it)) {
+            eprintln!("waiting: {}", printable(&reason.to_string()));
+            printed = Some(reason);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

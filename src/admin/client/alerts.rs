@@ -1,0 +1,75 @@
+//! The receivers of alerts, and the state of the machines that send them.
+
+use std::time::Duration;
+
+use proa_admin_model::alerts::{SECRET, State, Target};
+use proa_admin_model::inventory::{Machine, replicas};
+use proa_admin_model::route::Route;
+use proa_base::secret::SecretBytes;
+
+use crate::{Cluster, Result, now_unix_ms, observe};
+
+/// The machines that can send alerts, the one that normally does first.
+///
+/// # Errors
+/// There are none.
+pub async fn senders(cluster: &Cluster) -> Result<Vec<Machine>> {
+    let machines = cluster.machines().await?;
+    let mut all = Vec::from_iter(replicas(&machines).into_iter().filter(|it| it.has_images).cloned());
+    all.sort_by(|a, b| a.id.cmp(&b.id));
+    if all.is_empty() {
+        Err("the store's members run a release without alerts; update them".into())
+    } else {
+        Ok(all)
+    }
+}
+
+/// Stores the receivers in a secret.
+///
+/// # Errors
+/// The store is unavailable.
+pub async fn set(cluster: &Cluster, target: &Target) -> Result {
+    let value = serde_json::to_value(SecretBytes(serde_json::to_vec(target)?))?;
+    cluster.delegate(Route::Fleet, "PUT", &format!("v1/secrets/{SECRET}"), Some(value)).await.map(drop)
+}
+
+/// Removes the receivers, if there are any.
+///
+/// # Errors
+/// The store is unavailable.
+pub async fn remove(cluster: &Cluster) -> Result {
+    match cluster.delegate(Route::Fleet, "DELETE", &format!("v1/secrets/{SECRET}"), None).await {
+        Err(error) if error.status != 404 => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// The state of the machine that evaluates, with the notifications that any sender knows of.
+///
+/// # Errors
+/// No sender responds.
+pub async fn state(cluster: &Cluster) -> Result<(Machine, State)> {
+    let senders = senders(cluster).await?;
+    let results =
+        observe::gather(senders.iter().map(|it| cluster.on(it).get::<State>(Route::Alerts, "")).collect())
+            .await;
+    let mut all = Vec::from_iter(senders.into_iter().zip(results));
+    all.sort_by_key(|(_, result)| result.as_ref().map_or(2, |it| u8::from(!it.is_evaluating)));
+    let (machine, first) = all.remove(0);
+    let mut state = first?;
+    all.into_iter()
+        .filter_map(|(_, it)| it.ok())
+        .for_each(|it| state.ledger.merge(it.ledger, now_unix_ms() / 1000));
+    Ok((machine, state))
+}
+
+/// Waits until the sender uses `target`. It reads the secret every few seconds, so after a timeout it still will.
+pub async fn wait_until_applied(cluster: &Cluster, target: &Target) {
+    let want = target.origins();
+    let wait = async {
+        while !state(cluster).await.is_ok_and(|(_, it)| [it.webhook, it.heartbeat] == want) {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    let _ = tokio::time::timeout(Duration::from_secs(15), wait).await;
+}

@@ -1,0 +1,69 @@
+//! When the distributor sends several revisions in one response.
+//!
+//! A response costs each watcher a write to its socket. While many watch the same keys, the distributor
+//! therefore pauses after each turn, and merges what has accumulated. Otherwise each revision leaves at once.
+
+use std::time::Duration;
+
+use proa_etcd_api::mvccpb::Event;
+use prost::Message as _;
+
+/// The number of watchers of one event from which revisions are merged.
+const MANY_WATCHERS: usize = 64;
+/// Several times the cost of a response, so that responses take a fraction of a core.
+const PAUSE_PER_WATCHER: Duration = Duration::from_micros(300);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// No further revision joins a response of this size.
+pub(super) const BATCH_BYTES: usize = 256 << 10;
+
+/// The pause after an event has gone to so many watchers; `None` if they are few.
+pub(super) fn pause(watchers: usize) -> Option<Duration> {
+    (watchers >= MANY_WATCHERS).then(|| PAUSE_PER_WATCHER.saturating_mul(watchers as u32).min(MAX_PAUSE))
+}
+
+pub(super) fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+pub(super) fn size_bytes(events: &[Event]) -> usize {
+    events.iter().map(Event::encoded_len).sum()
+}
+
+/// Splits events into runs of whole, consecutive revisions. A run ends once it has `max_bytes`.
+pub(super) fn runs(events: &[Event], max_bytes: usize) -> impl Iterator<Item = &[Event]> {
+    let mut rest = events;
+    std::iter::from_fn(move || {
+        let (mut length, mut bytes, mut next) = (0, 0, revision_of(rest.first()?));
+        for same in rest.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
+            if revision_of(&same[0]) != next {
+                break;
+            }
+            (length, next) = (length + same.len(), next + 1);
+            bytes += if max_bytes > 0 { size_bytes(same) } else { 0 };
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        rest.split_off(..length)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proa_etcd_api::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn a_run_has_whole_consecutive_revisions() {
+        let event = |mod_revision| Event {
+            kv: Some(KeyValue { mod_revision, value: vec![0; 100].into(), ..KeyValue::default() }),
+            ..Event::default()
+        };
+        let events = [2, 2, 3, 4, 6, 7].map(event);
+        let lengths = |max_bytes| Vec::from_iter(runs(&events, max_bytes).map(<[Event]>::len));
+        assert_eq!(lengths(0), [2, 1, 1, 1, 1]);
+        assert_eq!(lengths(150), [2, 2, 2]);
+        assert_eq!(lengths(BATCH_BYTES), [4, 2]);
+    }
+}

@@ -1,0 +1,45 @@
+//! Checks netd's suspects outside the tunnel, and derives this machine's [`Votes`].
+
+use std::{io::ErrorKind, net::IpAddr, time::Duration};
+
+use futures_util::future::join_all;
+use proa_fleet_model::suspicion::{FILE, Suspects, Votes};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// proad's default port, which firewalls between machines allow. The kernel responds even if nothing listens.
+const PORT: u16 = 2387;
+/// Covers the kernel's first retransmission, after 1 s.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Keeps `votes` current until the task is dropped.
+pub async fn run(votes: watch::Sender<Votes>) {
+    loop {
+        let mut suspects = read();
+        let silent = join_all(suspects.machines.iter().map(|it| is_silent(it.address))).await;
+        let (mut silent, current) = (silent.into_iter(), read());
+        suspects.machines.retain(|it| silent.next() == Some(true) && current.machines.contains(it));
+        let quorum = if suspects.machines.is_empty() { 0 } else { current.quorum };
+        let new = Votes { machines: suspects.machines.into_iter().map(|it| it.id).collect(), quorum };
+        if *votes.borrow() != new {
+            votes.send_replace(new);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The file is in memory, and missing while netd does not run.
+fn read() -> Suspects {
+    std::fs::read(FILE).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}
+
+/// A refusal is a response, and a local error proves nothing.
+async fn is_silent(address: IpAddr) -> bool {
+    match timeout(CONNECT_TIMEOUT, proa_net::host::connect(&address.to_string(), PORT)).await {
+        Ok(result) => result.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable),
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,43 @@
+//! Machines that their peers cannot reach, long before their leases expire.
+//!
+//! netd lists the monitored machines that fail its probes. fleetd checks each outside the tunnel, and names the
+//! silent ones in its own record. A machine counts as unreachable while a majority of its monitors, and at least
+//! two, name it. No step depends on the store's latency, and a fault between two machines gives each only one vote.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// The file in which netd keeps its [`Suspects`].
+pub const FILE: &str = "/run/netd/suspects.json";
+/// The fewest votes that make a machine unreachable.
+pub(crate) const MIN_QUORUM: usize = 2;
+
+/// A machine that fails netd's probes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Suspect {
+    /// The machine ID.
+    pub id: String,
+    /// Its address outside the tunnel.
+    pub address: IpAddr,
+}
+
+/// The monitored machines that fail netd's probes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Suspects {
+    /// The machines.
+    pub machines: Vec<Suspect>,
+    /// The size of a majority of each one's monitors.
+    pub quorum: usize,
+}
+
+/// The votes of one machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Votes {
+    /// The IDs of the machines that respond neither inside nor outside the tunnel.
+    pub machines: BTreeSet<String>,
+    /// See [`Suspects::quorum`].
+    pub quorum: usize,
+}

@@ -1,0 +1,50 @@
+//! One machine with a TPM and a data disk, from its first boot to its retirement.
+
+use super::{Host, check_markers, on_machine, opens, search, single_site, wait_until_healthy, write_markers};
+
+#[test]
+fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
+    let Some(site) = single_site("--encrypt") else { return };
+    let (operator, host) = (&site.operator, Host::power_on(&site, 1, true, ""));
+    host.hear("init: encrypting /var");
+    wait_until_healthy(&site);
+    write_markers(&site);
+    operator.wait_for("proactl disk encryption", &[" tpm", " data1 "]);
+    operator.expect_error("proactl config set --all proa.encrypt=false", "cannot be decrypted");
+    operator.expect_error("proactl config set --all update.proxy=http://a:b@c", "contains a credential");
+    operator.expect_error("proactl auth disable --yes", "needs the cluster key for recovery");
+    operator.run("proactl key rotate --yes --key-file new-key.txt");
+    drop(host);
+    assert_eq!(search(&site, 1), [""; 0]);
+    assert!(opens(&site, 1, "new-key.txt") && !opens(&site, 1, "prod/key.txt"));
+
+    // The TPM is cleared, and the operator tries the old key on the boot partition.
+    operator.run("rm -r 1.tpm; mcopy -i 1.disk@@1M prod/key.txt ::");
+    let host = Host::power_on(&site, 1, true, "");
+    let fingerprint = host.fingerprint("the TPM does not unlock it");
+    operator.expect_error("proactl status", "10.99.0.1:2387 is locked: the TPM does not unlock it");
+    let unlock = |flags: &str| format!("proactl disk unlock 10.99.0.1 {flags}");
+    operator.expect_error(&unlock("--key-file new-key.txt"), "no key was sent");
+    operator
+        .expect_error(&unlock("--key-file new-key.txt --fingerprint aaaa-aaaa"), "the fingerprint differs");
+    operator.expect_error(
+        &unlock(&format!("--key-file prod/key.txt --fingerprint {fingerprint}")),
+        "needs the cluster key",
+    );
+    operator.run(&unlock(&format!("--key-file new-key.txt --fingerprint {fingerprint}")));
+    check_markers(&site);
+    operator.wait_for("proactl disk encryption", &[" tpm"]);
+    drop(host);
+    assert!(opens(&site, 1, "new-key.txt") && !opens(&site, 1, "prod/key.txt"));
+
+    let host = Host::power_on(&site, 1, true, "");
+    host.hear("init: unlocked /var with the TPM");
+    wait_until_healthy(&site);
+    operator.expect(&on_machine("cryptsetup luksDump /dev/vda9 | grep -c \": luks2$\""), "3");
+    operator.run("proactl retire -m 10.99.0.1 --yes --discard db");
+    host.hear("erasing its disk");
+    let start = std::time::Instant::now();
+    host.hear("the disk is erased");
+    println!("erased in {:.1?}", start.elapsed());
+    operator.run(&format!("cmp -i {}M:0 -n 16M 1.disk /dev/zero", super::STATE_MIB));
+}

@@ -1,0 +1,213 @@
+//! Random deployments, backups and faults, while clients write to SQLite and to the store.
+//!
+//! `PROA_SOAK_MINUTES` sets the duration. The daemons of the first machine are never restarted, so that a leak shows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use proa_test_support::debian_image::Image;
+use proa_test_support::{namespaces, operator::Operator, place::Enough, place::Place, userland::Machine};
+
+use crate::backups::{Site, setting};
+
+const EXAMPLE: &str = "docs/examples/sqlite";
+const OVERRIDE: &str = "services:
+  app: {image: notes, pull_policy: never, environment: [APP=0], deploy: {update_config: {monitor: 1s}}}
+  web: {image: bb, pull_policy: never, init: true, command: httpd -f -h /www, ports: ['8080:80'],
+    environment: [WEB=0], deploy: {replicas: 3, update_config: {monitor: 1s}}}
+";
+const PREVIEW: &str = "services:
+  web: {image: bb, pull_policy: never, init: true, command: sleep 9999, deploy: {update_config: {monitor: 1s}}}
+";
+/// `$N` is the round's number, and `$TO` a machine.
+const COMMANDS: [&str; 9] = [
+    "sed -i s/WEB=[0-9]*/WEB=$N/ compose.override.yaml; fleetctl up",
+    "sed -i s/APP=[0-9]*/APP=$N/ compose.override.yaml; fleetctl up",
+    "fleetctl rollback notes-web",
+    "fleetctl scale notes-web=$((N % 5 + 1))",
+    "fleetctl run --rm web true",
+    "fleetctl up -p preview$N preview.yaml; fleetctl down preview$N",
+    "fleetctl drain $TO",
+    "proactl backup run",
+    "proactl volume move -y notes-app --to $TO; proactl trash purge -y --all",
+];
+/// Undoes what a command has left behind, or what a fault kept it from finishing.
+const SETTLE: &str = "fleetctl uncordon 00000001 00000002 00000003
+    for it in $(fleetctl list-services --no-legend | grep -o '^preview[0-9]*'); do fleetctl down $it; done
+    fleetctl up --timeout 30s; curl -fsS -m 5 -d probe http://10.99.0.1:8000/; echo ' settled'";
+const DAEMONS: [&str; 5] = ["etcd", "fleetd", "netd", "proad", "locksmithd"];
+const FAULT: Duration = Duration::from_secs(15);
+/// Histories fill up, and unused ciphertexts stay, for 20 minutes. A shorter run cannot tell that from a leak.
+const GROWTH_MINUTES: u64 = 60;
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A client that writes consecutive numbers, and records those that were acknowledged.
+struct Writer {
+    name: &'static str,
+    /// Writes `$N` through the machine at `$AT`.
+    write: &'static str,
+    /// Prints all stored numbers, one per line.
+    read: &'static str,
+    acknowledged: Mutex<BTreeSet<u64>>,
+}
+
+impl Writer {
+    fn run(&self, operator: &Operator, is_done: &AtomicBool) {
+        for number in (0_u64..).take_while(|_| !is_done.load(Relaxed)) {
+            if operator.attempt(&format!("N={number} AT=10.99.0.{}; {}", number % 3 + 1, self.write)).0 {
+                self.acknowledged.lock().unwrap().insert(number);
+            }
+            sleep(WRITE_INTERVAL);
+        }
+    }
+
+    /// Returns the number of acknowledged writes.
+    fn verify(&self, operator: &Operator) -> usize {
+        let acknowledged = self.acknowledged.lock().unwrap().clone();
+        let output = operator.wait_for(&format!("{}; echo complete", self.read), &["complete"]);
+        let stored = BTreeSet::from_iter(output.lines().filter_map(|line| line.parse().ok()));
+        let lost = Vec::from_iter(acknowledged.difference(&stored));
+        assert!(lost.is_empty(), "{} has lost {lost:?}", self.name);
+        acknowledged.len()
+    }
+}
+
+fn inject_fault(machines: &mut [Machine], place: &Place, random: &mut Rng) {
+    let (any, other, daemon) = (random.usize(..3), random.usize(1..3), random.choice(DAEMONS).unwrap());
+    sleep(Duration::from_millis(random.u64(..3000)));
+    match random.u8(..8) {
+        0 => {
+            println!("  power cut of machine {}", other + 1);
+            machines[other].power_cut();
+            sleep(FAULT.mul_f64(random.f64()));
+            machines[other].boot(&place.network);
+        }
+        1 => {
+            println!("  partition of machine {}", any + 1);
+            machines[any].cut_link();
+            sleep(FAULT.mul_f64(random.f64()));
+            machines[any].restore_link();
+        }
+        2 => {
+            println!("  pause of {daemon} on machine {}", any + 1);
+            machines[any].ask(&format!(
+                "p=$(systemctl show --value --property MainPID {daemon}); kill -STOP $p; sleep 3; kill -CONT $p"
+            ));
+        }
+        3 => {
+            println!("  SIGKILL for {daemon} on machine {}", other + 1);
+            machines[other].ask(&format!("systemctl kill --kill-whom=main --signal=KILL {daemon}"));
+        }
+        _ => {}
+    }
+}
+
+/// Each measurement, with its unit and the increase that counts as noise.
+fn sample(machine: &Machine) -> Vec<((String, u64), u64)> {
+    let number = |line: &str| machine.wait_for(line).trim().parse::<u64>().unwrap();
+    let keys = "set -e; etcdctl get --prefix --keys-only / >/run/keys; grep -v ^/soak/ /run/keys | grep -c .";
+    let mut all = vec![(("store keys".to_owned(), 5), number(keys))];
+    for daemon in DAEMONS {
+        let process = format!("/proc/$(systemctl show --value --property MainPID {daemon})");
+        let memory = format!("awk '/RssAnon/ {{ print $2 }}' {process}/status");
+        all.push(((format!("{daemon} KiB"), 2048), number(&memory)));
+        all.push(((format!("{daemon} descriptors"), 5), number(&format!("ls {process}/fd | wc -l"))));
+    }
+    all
+}
+
+/// Whether the median has risen by more than `noise` into both the third and the last quarter.
+fn keeps_growing(medians: [u64; 4], noise: u64) -> bool {
+    medians[1..].windows(2).all(|pair| pair[1] > pair[0] + noise)
+}
+
+fn medians_by_quarter(values: &[u64]) -> [u64; 4] {
+    std::array::from_fn(|index| {
+        let mut quarter = values[values.len() * index / 4..values.len() * (index + 1) / 4].to_vec();
+        quarter.sort_unstable();
+        quarter[quarter.len() / 2]
+    })
+}
+
+#[test]
+#[ignore = "long: make soak"]
+fn no_write_is_lost_and_no_daemon_keeps_growing() {
+    let image = Image::of_example(EXAMPLE);
+    let Some(mut site) = Site::start(3) else { return };
+    let (seed, minutes) = (setting("PROA_SEED", 1) as u64, setting("PROA_SOAK_MINUTES", 20) as u64);
+    println!("PROA_SEED={seed}");
+    let Site { machines, operator, place, .. } = &mut site;
+    let (operator, mut random) = (&*operator, Rng::with_seed(seed));
+    machines.iter().for_each(|machine| image.import(machine, "notes"));
+    namespaces::run(&format!("cp {EXAMPLE}/* '{}'", operator.home.display()));
+    operator.write("compose.override.yaml", OVERRIDE);
+    operator.write("preview.yaml", PREVIEW);
+    operator.write(".env", "IMAGE=notes\n");
+    operator.run("proactl backup target set $M1:/srv/backups --keep-last 3; fleetctl up");
+    let identify = format!("systemctl show --value --property MainPID {}", DAEMONS.join(" "));
+    let processes = machines[0].ask(&identify);
+
+    let writer = |name, write, read| Writer { name, write, read, acknowledged: Mutex::default() };
+    let writers = [
+        writer(
+            "SQLite",
+            "curl -fsS -m 2 -d $N http://$AT:8000/",
+            "fleetctl exec notes-app python3 -c \"import sqlite3
+for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from notes'): print(row[1])\"",
+        ),
+        writer(
+            "the store",
+            "timeout 2 etcdctl put /soak/$N $N",
+            "etcdctl get --prefix --print-value-only /soak/",
+        ),
+    ];
+    let (is_done, start, mut samples) =
+        (AtomicBool::new(false), Instant::now(), BTreeMap::<_, Vec<_>>::new());
+    scope(|threads| {
+        let _stop = Enough(&is_done);
+        for writer in &writers {
+            threads.spawn(|| writer.run(operator, &is_done));
+        }
+        for round in (1..).take_while(|_| start.elapsed().as_secs() < minutes * 60) {
+            let (command, to) = (random.choice(COMMANDS).unwrap(), random.u8(1..=3));
+            println!("{:.0?} N={round} TO={to} {command}", start.elapsed());
+            scope(|threads| {
+                threads.spawn(|| {
+                    let (succeeded, output) =
+                        operator.attempt(&format!("N={round} TO=0000000{to}; {command}"));
+                    if !succeeded {
+                        println!("  failed: {}", output.lines().last().unwrap_or_default());
+                    }
+                });
+                inject_fault(machines, place, &mut random);
+            });
+            operator.wait_for("echo healthy=$(proactl status | grep -c ' healthy$')", &["healthy=3"]);
+            operator.wait_for(SETTLE, &[" settled"]);
+            for writer in &writers {
+                writer.verify(operator);
+            }
+            for (what, value) in sample(&machines[0]) {
+                samples.entry(what).or_default().push(value);
+            }
+        }
+    });
+    for writer in &writers {
+        let count = writer.verify(operator);
+        println!("{} has all {count} acknowledged writes", writer.name);
+        assert!(count as u64 > minutes * 30, "most writes have failed");
+    }
+    operator.run("proactl backup run; proactl backup check");
+    let kinds = "etcdctl get --prefix --keys-only / | cut -d/ -f 2-4 | grep -v '^soak\\|^$' | uniq -c";
+    println!("{}", machines[0].ask(kinds));
+    samples.iter().for_each(|((name, _), values)| println!("{name}: {:?}", medians_by_quarter(values)));
+    assert_eq!(machines[0].ask(&identify), processes, "a daemon of the first machine has restarted");
+    if minutes < GROWTH_MINUTES {
+        return println!("growth is checked only in a run of {GROWTH_MINUTES} minutes");
+    }
+    samples.retain(|(_, noise), values| keeps_growing(medians_by_quarter(values), *noise));
+    assert!(samples.is_empty(), "these keep growing: {:?}", samples.keys());
+}
