@@ -295,17 +295,33 @@ impl Node {
     pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, EtcdError> {
         let question = ask::of_change(&change);
         let deadline = Instant::now() + Duration::from_millis(self.shared.request_timeout_ms);
+        let own_removal = self.own_removal(&change);
         loop {
             match self.ask(question.clone()).await {
+                Ok(answer) => return ask::decode_changed(answer),
+                // A member can learn of its removal, and stop, before the leader's response arrives.
+                Err(error) if self.now().stopped == Some(super::StopReason::Removed) => {
+                    return own_removal.ok_or(error);
+                }
                 // Nothing was done, and there will be another leader: this one
                 // may have handed over just because it is to be removed.
                 Err(EtcdError::NotLeader | EtcdError::NoLeader) if Instant::now() < deadline => {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }
                 Err(error) => return Err(error),
-                Ok(answer) => return ask::decode_changed(answer),
             }
         }
+    }
+
+    /// The result that `change` will have, if it removes this member.
+    fn own_removal(&self, change: &MemberChange) -> Option<MembersChanged> {
+        let own_id = self.now().member_id;
+        if !matches!(change, MemberChange::Remove { id } if *id == own_id) {
+            return None;
+        }
+        let mut members = self.members();
+        let member = members.remove(members.iter().position(|member| member.id == own_id)?);
+        Some(MembersChanged { member, members })
     }
 
     /// Hands leadership to the voter `to`; returns when it leads.
@@ -346,6 +362,11 @@ impl Node {
     #[cfg(test)]
     pub(super) fn pretend_disk_is_low(&self) {
         self.shared.is_disk_low.store(true, Ordering::Relaxed);
+    }
+
+    #[cfg(test)]
+    pub(super) fn receive_removal(&self) {
+        self.shared.core.send(ToCore::Peer(crate::peer::Incoming::Removed)).expect("the core runs");
     }
 
     #[cfg(test)]

@@ -331,6 +331,23 @@ async fn a_removed_member_stops_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_stops_before_the_response_reports_its_own_removal() {
+    let mut cluster = Cluster::start(3, 10_000);
+    let ids = [0, 1].map(|at| cluster.node(at).status().borrow().member_id);
+    write(cluster.node(0), "formed", "yes").await;
+    // No response can arrive.
+    cluster.stop(1);
+    cluster.stop(2);
+    let node = cluster.node(0);
+    until("the loss of the leader", || node.status().borrow().leader_id == 0).await;
+    let [own, other] = ids.map(|id| node.change_members(MemberChange::Remove { id }));
+    let (own, other, ()) = tokio::join!(biased; own, other, async { node.receive_removal() });
+    let own = own.unwrap();
+    assert_eq!((own.member.id, own.members.len()), (ids[0], 2));
+    assert!(other.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_went_on_alone_is_not_led_by_those_it_left() {
     let mut cluster = Cluster::start(3, 10_000);
     let leader = cluster.leader().await;
