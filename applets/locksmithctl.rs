@@ -83,7 +83,7 @@ fn usage() -> Usage {
         "locksmithctl unlock 4f1d7c02a83c90e1d27be6544f1d7c02",
         "locksmithctl set-max 2",
         "locksmithctl reboot",
-        "locksmithctl clear 0.1.1",
+        "locksmithctl clear 0.2.1",
     ])
 }
 

@@ -16,14 +16,14 @@ const VERBS: [(&str, &[Verb]); 5] = [
         ("add FILE...", &["metadata", "version", "codebase"],
          "Publish a release. Pass its payloads with --metadata, or one payload with --version for the --app of \
           clients that use no signed metadata, such as CoreOS.",
-         "omahactl release add proa-0.1.1.payload --metadata release.json"),
+         "omahactl release add proa-0.2.1.payload --metadata release.json"),
         ("list", TABLE, "List the releases.", "omahactl release list"),
         ("remove VERSION", &[], "Remove a release.", "omahactl release remove 0.1.0"),
     ]),
     ("channel", &[
         ("list", TABLE, "List the channels.", "omahactl channel list"),
         ("set NAME VERSION", &[], "Point a channel to a release, creating the channel if necessary.",
-         "omahactl channel set stable 0.1.1"),
+         "omahactl channel set stable 0.2.1"),
         ("remove NAME", &[], "Remove a channel.", "omahactl channel remove beta"),
     ]),
     ("group", &[
@@ -48,7 +48,7 @@ const VERBS: [(&str, &[Verb]); 5] = [
     ]),
     ("failed", &[
         ("list", TABLE, "List the failed versions and why they failed.", "omahactl failed list"),
-        ("clear VERSION", &[], "Allow a failed version to be offered again.", "omahactl failed clear 0.1.1"),
+        ("clear VERSION", &[], "Allow a failed version to be offered again.", "omahactl failed clear 0.2.1"),
     ]),
 ];
 

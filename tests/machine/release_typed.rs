@@ -37,10 +37,10 @@ fn a_release_is_made_and_published() {
         // The server, which it leaves running, ends with the shell.
         let script = format!("trap 'kill $!' EXIT\n{script}proa omahactl release list --no-legend");
         let printed = type_in(&home, &script);
-        assert!(printed.contains("channel stable now points to 0.1.1\n"), "{printed}");
+        assert!(printed.contains("channel stable now points to 0.2.1\n"), "{printed}");
         let listed = printed.lines().next_back().unwrap();
-        assert!(listed.starts_with("0.1.1\tgood\tstable\t") && listed.contains("\tfull "), "{printed}");
-        assert!(home.join("releases/proa-0.1.1.payload").exists(), "{printed}");
+        assert!(listed.starts_with("0.2.1\tgood\tstable\t") && listed.contains("\tfull "), "{printed}");
+        assert!(home.join("releases/proa-0.2.1.payload").exists(), "{printed}");
     });
 }
 

@@ -91,7 +91,7 @@ set_up_checkout() {
     mkdir -p "$work"/{checkout/buildroot,demo/licenses}
     cp --parents -t "$work/checkout" Makefile .gitignore buildroot/{apt,cache,dist,outdated,packages}.sh buildroot/commit.rs
     cd "$work/checkout"
-    printf '[workspace.package]\nversion = "0.1.0"\n' >Cargo.toml
+    printf '[workspace.package]\nversion = "0.2.0"\n' >Cargo.toml
     printf '%s\n' bash openssl >buildroot/packages.txt
     # shellcheck disable=SC2016 # for the script
     echo 'debian_security=${SECURITY_MIRROR:-$debian_security}' >>buildroot/apt.sh
@@ -101,12 +101,12 @@ set_up_checkout() {
     stub progress <<'END'
 [ "$1" = programs ] || exit 0
 touch ~/built
-printf '#!/bin/sh\necho "proa version %s (commit %s)"\n' "${BINARY_VERSION:-0.1.0}" "$PROA_COMMIT" >~/proa
+printf '#!/bin/sh\necho "proa version %s (commit %s)"\n' "${BINARY_VERSION:-0.2.0}" "$PROA_COMMIT" >~/proa
 install -D ~/proa target/x86_64-unknown-linux-gnu/release/proa
 END
     stub image <<'END'
 cp "$(buildroot/packages.sh)" build/packages.list
-echo "VERSION=${PROA_VERSION:-0.1.0}" >build/release-info
+echo "VERSION=${PROA_VERSION:-0.2.0}" >build/release-info
 touch build/{proa.img.zst,vmlinuz,initrd,sbom.spdx.json} ${EDITED_MEANWHILE:-}
 END
     stub media <<<'mkdir -p build/media/pxe; touch build/media/{proa.iso,proa.qcow2,pxe/install.cpio,pxe/boot.ipxe}'
@@ -154,7 +154,7 @@ test_refusals() {
     publish_all
     # A cached list, which ordinary builds fall back to.
     buildroot/packages.sh >/dev/null
-    for name in 0.2.0 0.1.0.0 0.1.01 0.1.0-rc1; do
+    for name in 0.3.0 0.2.0.0 0.2.01 0.2.0-rc1; do
         refused "version $name" "dist: PROA_VERSION=$name is not the version in Cargo.toml; *" PROA_VERSION=$name
     done
     for name in last "$work/list"; do
@@ -177,7 +177,7 @@ test_refusals() {
     publish_all bash=5.2-11
     refused 'outdated demo images' "dist: the demo's * outdated packages (bash); delete $work/demo"
     publish_all
-    check 'a binary of another version' 2 '*dist: expected version 0.1.0 *, but built proa version 0.0.9 *' \
+    check 'a binary of another version' 2 '*dist: expected version 0.2.0 *, but built proa version 0.0.9 *' \
         make dist BINARY_VERSION=0.0.9
     check 'a change during the build' 2 '*dist: the tree has uncommitted changes, such as new; *' make dist EDITED_MEANWHILE=new
     rm new
@@ -201,15 +201,15 @@ check_files() {
 test_a_security_update_is_shipped() {
     publish_all
     touch -d 2020-01-01 buildroot/commit.rs
-    check 'a release is built, and not published' 0 "*dist: * has version 0.1.0 of commit $(git rev-parse --short=12 HEAD)" \
+    check 'a release is built, and not published' 0 "*dist: * has version 0.2.0 of commit $(git rev-parse --short=12 HEAD)" \
         make dist OMAHA_SERVER=unused PROA_COMMIT=other
     [ buildroot/commit.rs -nt Cargo.toml ] || fail "the programs were not linked again"
-    check_files 0.1.0
+    check_files 0.2.0
     check 'it is current' 0 '0 of 2 packages are outdated*' bash -ec "$typed_outdated"
     publish_all openssl=3.5-2
     check 'an update appears' 2 'security  openssl 3.5-1 -> 3.5-2*' bash -ec "$typed_outdated"
-    check 'a revision is built' 0 '*dist: * has version 0.1.0.1 of commit *' bash -ec "$typed_dist"
-    check_files 0.1.0.1
+    check 'a revision is built' 0 '*dist: * has version 0.2.0.1 of commit *' bash -ec "$typed_dist"
+    check_files 0.2.0.1
     check "it ignored today's cached list" 0 '0 of 2 packages are outdated*' bash -ec "$typed_outdated"
 }
 

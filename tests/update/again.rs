@@ -73,14 +73,14 @@ fn what_failed_is_offered_and_taken_again_after_the_commands_of_the_manual() {
     let folder = tempfile::tempdir().unwrap();
     let store = Cluster::start(1, &[]);
     let publisher = Publisher::new(&folder.path().join("keys"));
-    let release = publisher.release(&system(MIB, 2), None, &Wish { version: "0.1.1", ..Wish::default() });
+    let release = publisher.release(&system(MIB, 2), None, &Wish { version: "0.2.1", ..Wish::default() });
     let machine = Machine::new(&folder.path().join("machine"), 4, &publisher, &system(MIB, 1));
     let boot = machine.folder.join("boot.json");
     fs::write(&boot, fs::read_to_string(&boot).unwrap().replace("1.0.0", "0.1.0")).unwrap();
     let omahad = Omahad::start(folder.path(), "omahad", &store);
     let file = |name: &str| publisher.folder.join(name).display().to_string();
-    omahad.done(&["release", "add", &file(WHOLE), "--metadata", &file("release-0.1.1")]);
-    omahad.done(&["channel", "set", "stable", "0.1.1"]);
+    omahad.done(&["release", "add", &file(WHOLE), "--metadata", &file("release-0.2.1")]);
+    omahad.done(&["channel", "set", "stable", "0.2.1"]);
 
     let bus = Bus::start(folder.path());
     let endpoint = store.endpoints().join(",");
@@ -94,7 +94,7 @@ fn what_failed_is_offered_and_taken_again_after_the_commands_of_the_manual() {
     fall_back(&machine);
     let _engine = start();
     let group = || omahad.done(&["group", "list", "--no-legend"]);
-    assert!(group().starts_with("stable\thalted\tstable\t0.1.1\t0\tversion 0.1.1 failed: "), "{}", group());
+    assert!(group().starts_with("stable\thalted\tstable\t0.2.1\t0\tversion 0.2.1 failed: "), "{}", group());
 
     let script = typed::script("docs/updates.md", "omahactl failed clear", &[]);
     let (for_all, on_the_machine) = script.trim_end().rsplit_once('\n').unwrap();
@@ -106,8 +106,8 @@ fn what_failed_is_offered_and_taken_again_after_the_commands_of_the_manual() {
     typed::run(folder.path(), for_all, &environment);
     // Until the machine itself is told, it does not try, and halts nobody by that.
     let (done, _, error) = client(&bus, &["-update"]);
-    assert!(!done && error.contains("not reinstalling version 0.1.1: it failed on this machine"), "{error}");
-    assert_eq!(group(), "stable\topen\tstable\t0.1.1\t0\t-\n");
+    assert!(!done && error.contains("not reinstalling version 0.2.1: it failed on this machine"), "{error}");
+    assert_eq!(group(), "stable\topen\tstable\t0.2.1\t0\t-\n");
     typed::run(folder.path(), on_the_machine, &environment);
     let (done, _, error) = client(&bus, &["-update"]);
     assert!(done, "{error}");
