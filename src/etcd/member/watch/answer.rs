@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proa_etcd_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use proa_etcd_api::mvccpb::Event;
-use prost::encoding::{DecodeContext, WireType, encode_key, encode_varint};
+use prost::encoding::{DecodeContext, WireType, decode_varint, encode_key, encode_varint, key_len};
 use prost::{DecodeError, Message};
 
 /// Field number of `WatchResponse.events`. Source: etcd's `rpc.proto`.
@@ -16,7 +16,7 @@ const EVENTS_FIELD: u32 = 11;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Answer {
     base: WatchResponse,
-    /// Whole fields number 11, tag and length included.
+    /// Each holds one or more whole fields number 11, tag and length included.
     events: Vec<Bytes>,
 }
 
@@ -37,7 +37,7 @@ impl Answer {
     pub fn fragments(self, limit: usize) -> Vec<Self> {
         let mut pieces = vec![Self::new(self.base.clone())];
         let mut size_bytes = 0;
-        for event in self.events {
+        for event in self.events.into_iter().flat_map(split_events) {
             if size_bytes > 0 && size_bytes + event.len() > limit {
                 pieces.push(Self::new(self.base.clone()));
                 size_bytes = 0;
@@ -61,6 +61,16 @@ pub fn encode_event(event: &Event) -> Bytes {
     encode_varint(length as u64, &mut out);
     event.encode_raw(&mut out);
     out.freeze()
+}
+
+/// The fields in a concatenation of the results of [`encode_event`].
+fn split_events(mut joined: Bytes) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        let mut rest = joined.get(key_len(EVENTS_FIELD)..)?;
+        let length = decode_varint(&mut rest).ok()? as usize;
+        let end = joined.len() - rest.len() + length;
+        Some(joined.split_to(end))
+    })
 }
 
 /// Encoding only: a server never reads its own answers.
@@ -118,8 +128,10 @@ mod tests {
     #[test]
     fn fragments_hold_every_event_once_and_only_the_last_is_unmarked() {
         let events: Vec<Bytes> = [10, 500, 20, 20].map(|size| encode_event(&event("k", size))).into();
-        let answer = Answer::events(ResponseHeader::default(), 0, &events);
-        let pieces = answer.fragments(100);
+        let fragments =
+            |events: &[Bytes]| Answer::events(ResponseHeader::default(), 0, events).fragments(100);
+        let pieces = fragments(&events);
+        assert_eq!(fragments(&[events.concat().into()]), pieces);
         let decoded: Vec<_> = pieces
             .iter()
             .map(|piece| WatchResponse::decode(piece.encode_to_vec().as_slice()).unwrap())

@@ -2,6 +2,8 @@
 //!
 //! A response costs each watcher a write to its socket. While many watch the same keys, the distributor
 //! therefore pauses after each turn, and merges what has accumulated. Otherwise each revision leaves at once.
+//! That pause delays every watcher, so it is short. The streams of a large group also collect several turns.
+//! Both delays end when the writes do, because then there is nothing to merge.
 
 use std::time::Duration;
 
@@ -13,12 +15,24 @@ const MANY_WATCHERS: usize = 64;
 /// Several times the cost of a response, so that responses take a fraction of a core.
 const PAUSE_PER_WATCHER: Duration = Duration::from_micros(300);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+const WAKE_INTERVAL_PER_WATCHER: Duration = Duration::from_micros(1500);
+const MAX_WAKE_INTERVAL: Duration = Duration::from_millis(500);
+/// The time without a write after which the writes count as ended.
+pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(20);
 /// No further revision joins a response of this size.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// The pause after an event has gone to so many watchers; `None` if they are few.
 pub(super) fn pause(watchers: usize) -> Option<Duration> {
     (watchers >= MANY_WATCHERS).then(|| PAUSE_PER_WATCHER.saturating_mul(watchers as u32).min(MAX_PAUSE))
+}
+
+/// The time between two wake-ups of the streams in a group of so many watchers; `None` if they are few.
+pub(super) fn wake_interval(watchers: usize) -> Option<Duration> {
+    // Longer than a pause, so that what accumulates during one is merged.
+    let shortest = pause(watchers)? * 2;
+    let excess = (watchers - MANY_WATCHERS) as u32;
+    Some(WAKE_INTERVAL_PER_WATCHER.saturating_mul(excess).clamp(shortest, MAX_WAKE_INTERVAL))
 }
 
 pub(super) fn revision_of(event: &Event) -> i64 {

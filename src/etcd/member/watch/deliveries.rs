@@ -36,6 +36,23 @@ impl Drop for Gathering {
     }
 }
 
+/// Wake-ups that outlast a [`Gathering`].
+#[derive(Default)]
+pub(super) struct Postponed(Vec<Arc<Bell>>);
+
+impl Postponed {
+    /// Runs `send`, and keeps the wake-ups that it causes.
+    pub(super) fn collect(&mut self, send: impl FnOnce()) {
+        let outer = LATER.replace(Some(std::mem::take(&mut self.0)));
+        send();
+        self.0 = LATER.replace(outer).unwrap_or_default();
+    }
+
+    pub(super) fn wake(&mut self) {
+        self.0.drain(..).for_each(|bell| bell.0.wake());
+    }
+}
+
 /// Wakes the task of a stream, now or later.
 #[derive(Default)]
 struct Bell(AtomicWaker);
@@ -127,5 +144,13 @@ mod tests {
         assert!((0..3).all(|at| poll(at).is_ready() && poll(at).is_pending()));
         queues[1].try_send(delivery()).expect("an empty queue");
         assert_eq!(woken(), 4, "who gives to one wakes it at once");
+
+        let (gathering, mut postponed) = (Gathering::begin(), Postponed::default());
+        postponed.collect(|| queues[0].try_send(delivery()).expect("an empty queue"));
+        queues[2].try_send(delivery()).expect("an empty queue");
+        drop(gathering);
+        assert_eq!(woken(), 5);
+        postponed.wake();
+        assert_eq!(woken(), 6);
     }
 }

@@ -18,10 +18,11 @@ use proa_etcd_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use proa_etcd_api::mvccpb::Event;
 use proa_etcd_store::History;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::answer::{Answer, encode_event};
 use super::batches::{self, BATCH_BYTES, revision_of};
-use super::deliveries::Gathering;
+use super::deliveries::{Gathering, Postponed};
 use super::groups::{Groups, Interest};
 use super::past::Past;
 use crate::lock;
@@ -251,7 +252,13 @@ impl Hub {
 
     /// Hands the events of consecutive revisions to the synced watchers; who wants to know
     /// what was there before is behind if the events do not tell. Returns the size of the largest group.
-    fn deliver(self: &Arc<Self>, events: &[Event], with_previous: bool) -> usize {
+    /// The wake-ups of large groups go to `postponed`, if there is one.
+    fn deliver(
+        self: &Arc<Self>,
+        events: &[Event],
+        with_previous: bool,
+        postponed: Option<&mut Postponed>,
+    ) -> usize {
         let (behind, watchers) = {
             // Dropped after the lock: those who wake up want it soon.
             let _gathering = Gathering::begin();
@@ -263,7 +270,7 @@ impl Hub {
             if revision_of(first) > state.distributed + 1 {
                 (state.unsync_all(last), 0)
             } else {
-                state.deliver(self.past.header(last), last, events, with_previous)
+                state.deliver(self.past.header(last), last, events, with_previous, postponed)
             }
         };
         self.send_catching_up(behind);
@@ -332,6 +339,7 @@ impl State {
         revision: i64,
         events: &[Event],
         with_previous: bool,
+        mut postponed: Option<&mut Postponed>,
     ) -> (Vec<WatcherId>, usize) {
         let (mut behind, mut closed, mut largest) = (Vec::new(), Vec::new(), 0);
         for (interest, (ids, places)) in self.groups.wanting(events) {
@@ -341,19 +349,32 @@ impl State {
             }
             let encoded: Vec<Bytes> =
                 places.iter().map(|place| encode_event(&interest.cut(&events[*place]))).collect();
+            // One buffer saves each watcher a reference and a copy for every event.
+            let joined = (ids.len() > 1 && encoded.len() > 1).then(|| [Bytes::from(encoded.concat())]);
             largest = largest.max(ids.len());
-            for id in ids {
-                let watcher = &self.watchers[id];
-                let unseen =
-                    &encoded[places.partition_point(|it| revision_of(&events[*it]) < watcher.next)..];
-                if unseen.is_empty() {
-                    continue;
+            let mut send = || {
+                for id in ids {
+                    let watcher = &self.watchers[id];
+                    let seen = places.partition_point(|it| revision_of(&events[*it]) < watcher.next);
+                    let unseen = joined.as_ref().filter(|_| seen == 0).map_or(&encoded[seen..], |it| &it[..]);
+                    if unseen.is_empty() {
+                        continue;
+                    }
+                    match watcher.outlet.queue.try_send(watcher.outlet.events(*id, header, unseen)) {
+                        Ok(()) => {}
+                        Err(mpsc::error::TrySendError::Full(_)) => behind.push(*id),
+                        Err(mpsc::error::TrySendError::Closed(_)) => closed.push(*id),
+                    }
                 }
-                match watcher.outlet.queue.try_send(watcher.outlet.events(*id, header, unseen)) {
-                    Ok(()) => {}
-                    Err(mpsc::error::TrySendError::Full(_)) => behind.push(*id),
-                    Err(mpsc::error::TrySendError::Closed(_)) => closed.push(*id),
+            };
+            match postponed.as_mut().filter(|_| batches::wake_interval(ids.len()).is_some()) {
+                Some(postponed) => {
+                    postponed.collect(send);
+                    if ids.iter().any(|id| self.watchers[id].outlet.is_half_full()) {
+                        postponed.wake();
+                    }
                 }
+                None => send(),
             }
         }
         closed.into_iter().for_each(|id| self.remove(id));
@@ -364,6 +385,10 @@ impl State {
 }
 
 impl Outlet {
+    fn is_half_full(&self) -> bool {
+        self.queue.capacity() <= self.queue.max_capacity() / 2
+    }
+
     fn events(&self, id: WatcherId, header: ResponseHeader, encoded: &[Bytes]) -> Delivery {
         let answer = Answer::events(header, self.watch_id, encoded);
         Delivery { answer, fragment_bytes: self.fragment_bytes, watcher: Some(id) }
@@ -384,27 +409,55 @@ impl Outlet {
 }
 
 async fn distribute(hub: Arc<Hub>, mut source: Source) {
-    let mut pause = None;
+    // When the streams of large groups are woken next, and the size of the largest one that waits for that.
+    let (mut wake_at, mut waiting) = (None, 0);
+    let mut postponed = Postponed::default();
     loop {
+        let (mut watchers, mut is_full) = (0, false);
         tokio::select! {
+            biased;
             events = source.revisions.recv() => {
-                let Some((mut events, mut with_previous)) = events else { return };
-                let max_bytes = pause.map_or(0, |_| BATCH_BYTES);
-                let mut bytes = pause.map_or(0, |_| batches::size_bytes(&events));
+                let Some((mut events, mut with_previous)) = events else { return postponed.wake() };
+                let max_bytes = wake_at.map_or(0, |_| BATCH_BYTES);
+                let mut bytes = wake_at.map_or(0, |_| batches::size_bytes(&events));
                 while bytes < max_bytes && let Ok((more, has_previous)) = source.revisions.try_recv() {
                     bytes += batches::size_bytes(&more);
                     with_previous &= has_previous;
                     Arc::make_mut(&mut events).extend_from_slice(&more);
                 }
-                let watchers = batches::runs(&events, max_bytes).map(|run| hub.deliver(run, with_previous)).max();
-                pause = watchers.and_then(batches::pause);
-                if let Some(pause) = pause.filter(|_| bytes < BATCH_BYTES) {
-                    tokio::time::sleep(pause).await;
+                for run in batches::runs(&events, max_bytes) {
+                    watchers = watchers.max(hub.deliver(run, with_previous, wake_at.map(|_| &mut postponed)));
                 }
+                is_full = bytes >= BATCH_BYTES;
             }
             () = source.overflow.notified() => hub.recover(source.latest.load(Ordering::Acquire)),
+            () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
+        }
+        waiting = waiting.max(watchers);
+        let pause = batches::pause(watchers).filter(|_| !is_full);
+        if pause.is_none() || wake_at <= Some(Instant::now()) {
+            postponed.wake();
+            (wake_at, waiting) = (batches::wake_interval(waiting).map(|it| Instant::now() + it), 0);
+        }
+        if let Some(pause) = pause
+            && writes_end_within(pause, &source.latest).await
+        {
+            wake_at = Some(Instant::now());
         }
     }
+}
+
+/// Waits until the `latest` revision stops changing, but no longer than `limit`.
+async fn writes_end_within(limit: Duration, latest: &AtomicI64) -> bool {
+    let end = Instant::now() + limit;
+    while Instant::now() < end {
+        let before = latest.load(Ordering::Acquire);
+        sleep(batches::QUIET_PERIOD).await;
+        if latest.load(Ordering::Acquire) == before {
+            return true;
+        }
+    }
+    false
 }
 
 /// Feeds one watcher from the disk until it is synced or gone.
@@ -448,7 +501,7 @@ async fn catch_up(hub: Arc<Hub>, id: WatcherId) {
             return;
         }
         if history.next == next {
-            tokio::time::sleep(PUBLISH_PAUSE).await;
+            sleep(PUBLISH_PAUSE).await;
         }
     }
 }

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use proa_etcd_api::EtcdError;
 use proa_etcd_api::command::{Command, command::Op};
 use proa_etcd_api::etcdserverpb::{
@@ -16,6 +17,8 @@ use proa_etcd_store::{Head, History, Machine, MemView, Wants, Writes};
 use prost::Message as _;
 use tokio::sync::mpsc;
 
+use super::batches::revision_of;
+use super::deliveries::Deliveries;
 use super::groups::Interest;
 use super::hub::{Delivery, Hub, Outlet, Sink, channel};
 use super::past::Past;
@@ -144,6 +147,31 @@ async fn many_watchers_get_several_revisions_at_once_and_each_from_its_own_start
     assert_eq!(revisions(&mut with_previous, 2).await, [2]);
     let events = next(&mut with_previous).await.events;
     assert!(events.len() == 4 && events.iter().all(|event| event.prev_kv.is_some()));
+}
+
+#[tokio::test]
+async fn every_waiting_stream_of_a_large_group_is_woken() {
+    let (store, sink, hub) = start();
+    let readers = Vec::from_iter((0..100).map(|_| {
+        let mut deliveries = Deliveries::from(watch(&hub, 0, 64));
+        tokio::spawn(async move {
+            let mut seen = Vec::new();
+            while seen.last() != Some(&6) {
+                let answer = deliveries.next().await.unwrap().answer;
+                let events = WatchResponse::decode(answer.encode_to_vec().as_slice()).unwrap().events;
+                seen.extend(events.iter().map(revision_of));
+            }
+            seen
+        })
+    }));
+    for _ in 2..=6 {
+        sink.announce(store.put("a"), true);
+        tokio::task::yield_now().await;
+    }
+    for reader in readers {
+        let seen = tokio::time::timeout(PATIENCE, reader).await.unwrap().unwrap();
+        assert_eq!(seen, [2, 3, 4, 5, 6]);
+    }
 }
 
 #[tokio::test]

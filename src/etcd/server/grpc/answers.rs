@@ -129,7 +129,7 @@ impl hyper::body::Body for Answers {
 /// Appends a length-prefixed, uncompressed message.
 fn put_message(data: &mut Vec<u8>, message: &impl Message) {
     let length = message.encoded_len();
-    data.reserve_exact(PREFIX_BYTES + length);
+    data.reserve(PREFIX_BYTES + length);
     data.put_u8(0);
     data.put_u32(u32::try_from(length).expect("what fits in memory for a client is below 4 GiB"));
     message.encode_raw(data);
