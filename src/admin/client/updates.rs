@@ -11,7 +11,10 @@ use crate::config::{DEFAULT_TIMEOUT_S, Rollout};
 use crate::power::{Shutdown, start_reboot, wait_for_boot};
 use crate::{Cluster, Consent, Result, observe, say};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(3);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// The pause is this many times the cluster's response time, so that polls take little from busy machines.
+const POLL_BACKOFF_FACTOR: u32 = 20;
 /// The interval at which idle machines are told to check, instead of waiting for their own poll.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// More idle machines lengthen that interval, because each check is a write to the store.
@@ -108,7 +111,9 @@ pub async fn follow(cluster: &Cluster, version: &str) -> Result {
                 status.filter(|it| it.update.state == "idle" && it.version != version).map(|_| machine),
             );
         }
+        let requested = Instant::now();
         check_halt(cluster, version).await?;
+        let pause = (requested.elapsed() * POLL_BACKOFF_FACTOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
         if changed.elapsed() > STALL_TIMEOUT {
             return Err("the rollout makes no progress; see omahactl instance list and proactl doctor".into());
         }
@@ -116,7 +121,9 @@ pub async fn follow(cluster: &Cluster, version: &str) -> Result {
             observe::gather(idle.iter().map(|it| cluster.on(it).task(Task::CheckForUpdate)).collect()).await;
             next_check = Instant::now() + CHECK_INTERVAL * (1 + idle.len() / CHECKS_PER_INTERVAL) as u32;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        if !pending.is_empty() {
+            tokio::time::sleep(pause).await;
+        }
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 #[test]
 fn machines_install_themselves_serve_the_demo_encrypted_and_update_without_a_failed_request() {
-    let settings = "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=2s \
+    let settings = "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=5s \
                     --set update.server=http://127.0.0.1:2388/v1/update/";
     let Some(site) = Site::start(&format!("{settings} --image media/proa.iso")) else { return };
     let operator = &site.operator;
