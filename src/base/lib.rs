@@ -23,6 +23,7 @@ pub mod reboot_lock;
 pub mod secret;
 pub mod settings;
 pub mod text;
+pub mod tick;
 pub mod url;
 pub mod usage;
 pub mod utc;

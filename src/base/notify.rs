@@ -5,11 +5,14 @@ use std::{
     io::Result,
     os::unix::net::{SocketAddr, UnixDatagram},
     process,
-    time::Duration,
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
 };
 
 /// Pings per `WatchdogSec=`, so that three in a row may be late or lost.
 const PINGS_PER_TIMEOUT: u32 = 4;
+/// The most pings per [`watchdog_interval`]. For each one, systemd reads several files in `/proc`.
+const MAX_PINGS_PER_INTERVAL: u32 = 4;
 
 /// Tells systemd `state`, such as `READY=1`; does nothing outside of it.
 ///
@@ -31,9 +34,13 @@ pub fn watchdog_interval() -> Option<Duration> {
 
 /// Resets systemd's watchdog timer. Call it only while the daemon makes progress.
 ///
-/// Never blocks: if systemd does not read its socket, the ping is dropped.
+/// Never blocks: if systemd does not read its socket, the ping is dropped. So is one that closely follows another.
 pub fn watchdog_ping() {
-    let _ = send("WATCHDOG=1", true);
+    static NEXT: Mutex<Option<Instant>> = Mutex::new(None);
+    let (mut next, now) = (NEXT.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+    if *next <= Some(now) && send("WATCHDOG=1", true).is_ok() {
+        *next = watchdog_interval().map(|interval| now + interval / MAX_PINGS_PER_INTERVAL);
+    }
 }
 
 fn interval(timeout_us: &str, watched_pid: Option<&str>, own_pid: u32) -> Option<Duration> {

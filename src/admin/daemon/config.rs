@@ -243,7 +243,7 @@ pub async fn supervise(daemon: Arc<Daemon>) {
     }
     let mut first_seen = (String::new(), Instant::now());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(proa_base::tick::until_next(POLL_INTERVAL)).await;
         let Some(trial) = Trial::load(root()) else { continue };
         if first_seen.0 != trial.id {
             first_seen = (trial.id.clone(), Instant::now());

@@ -91,7 +91,7 @@ pub async fn run(daemon: Arc<Daemon>) {
         if !is_encrypted() {
             return;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(proa_base::tick::until_next(POLL_INTERVAL)).await;
     }
 }
 

@@ -59,7 +59,7 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     let key_changed = async {
         while read_keys(&daemon.key_file).is_ok() == daemon.tls.is_some() {
             notify::watchdog_ping();
-            sleep(KEY_POLL_INTERVAL).await;
+            sleep(proa_base::tick::until_next(KEY_POLL_INTERVAL)).await;
         }
     };
     tokio::select! {

@@ -22,7 +22,7 @@ pub fn start(node: &Node, key_file: PathBuf) {
     let follower = node.clone();
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(proa_base::tick::until_next(POLL_INTERVAL)).await;
             identities::set_revoked(&key_file, revoked(&follower));
         }
     });

@@ -144,16 +144,15 @@ impl Lessor {
     async fn run(self: Arc<Self>) {
         let mut status = self.node.status();
         loop {
-            // An elapsed tick and a change of the status both mean: look.
-            if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
-                return;
-            }
-            status.borrow_and_update();
+            let is_leader = status.borrow_and_update().is_leader;
             if !self.follow_status().is_empty() {
                 self.revoke_expired().await;
             }
-            // Under load the status changes all the time.
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(proa_base::tick::until_next(TICK)).await;
+            // Only the leader has deadlines.
+            if !is_leader && status.changed().await.is_err() {
+                return;
+            }
         }
     }
 

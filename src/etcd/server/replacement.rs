@@ -36,7 +36,7 @@ pub async fn update_policy(node: Node, timeout: Duration) {
         if node.now().is_leader {
             node.set_replacement_policy(ReplacementPolicy { timeout, rebooting: rebooting(&node) });
         }
-        tokio::time::sleep(POLICY_INTERVAL).await;
+        tokio::time::sleep(proa_base::tick::until_next(POLICY_INTERVAL)).await;
     }
 }
 

@@ -170,7 +170,7 @@ impl<M: ServiceManager> Agent<M> {
                 continue;
             }
             tokio::select! {
-                () = sleep(M::POLL_INTERVAL) => {}
+                () = sleep(proa_base::tick::until_next(M::POLL_INTERVAL)) => {}
                 () = changed.notified() => {}
                 Ok(()) = self.schedule.changed() => {}
             }

@@ -95,7 +95,7 @@ impl Monitor {
                 log_change(before.as_ref(), current.as_ref());
                 degradation.send_replace(current);
             }
-            sleep(ASSESS_INTERVAL).await;
+            sleep(proa_base::tick::until_next(ASSESS_INTERVAL)).await;
         }
     }
 

@@ -62,7 +62,7 @@ pub async fn run(
             }
             is_failing = result.is_err();
         }
-        if let Ok(Err(_)) = timeout(INTERVAL, schedule.changed()).await {
+        if let Ok(Err(_)) = timeout(proa_base::tick::until_next(INTERVAL), schedule.changed()).await {
             sleep(INTERVAL).await;
         }
     }

@@ -94,7 +94,7 @@ pub async fn run(client: Client, pass: Pass, config: Arc<Config>) {
             if published != Some(is_open) && mark(&client, config.machine_id, is_open).await.is_ok() {
                 published = Some(is_open);
             }
-            tokio::time::sleep(KEY_POLL_INTERVAL).await;
+            tokio::time::sleep(proa_base::tick::until_next(KEY_POLL_INTERVAL)).await;
         }
     };
     futures_util::future::join(publish, identities::run(client.clone(), pass.file().to_owned())).await;

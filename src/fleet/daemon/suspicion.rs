@@ -19,15 +19,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 pub async fn run(votes: watch::Sender<Votes>) {
     loop {
         let mut suspects = read();
-        let silent = join_all(suspects.machines.iter().map(|it| is_silent(it.address))).await;
-        let (mut silent, current) = (silent.into_iter(), read());
+        let mut silent = join_all(suspects.machines.iter().map(|it| is_silent(it.address))).await.into_iter();
+        let current = if suspects.machines.is_empty() { Suspects::default() } else { read() };
         suspects.machines.retain(|it| silent.next() == Some(true) && current.machines.contains(it));
         let quorum = if suspects.machines.is_empty() { 0 } else { current.quorum };
         let new = Votes { machines: suspects.machines.into_iter().map(|it| it.id).collect(), quorum };
         if *votes.borrow() != new {
             votes.send_replace(new);
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(proa_base::tick::until_next(POLL_INTERVAL)).await;
     }
 }
 

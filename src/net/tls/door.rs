@@ -79,9 +79,12 @@ pub fn out_file(key_file: &Path) -> PathBuf {
 /// Waits until who is at the other end may not stay any more. Of others than a door's guests
 /// nobody asks.
 pub async fn until_out(guest: Option<&Guest>) {
-    let Some(guest) = guest else { return std::future::pending().await };
+    // A local connection stays valid.
+    let Some(guest) = guest.filter(|it| !matches!(it.why, Why::Here)) else {
+        return std::future::pending().await;
+    };
     while guest.may_stay() {
-        sleep(LOOK_AGAIN).await;
+        sleep(proa_base::tick::until_next(LOOK_AGAIN)).await;
     }
 }
 

@@ -98,7 +98,7 @@ impl Agent {
                     Some(Change::Events(revision, Vec::new()))
                 }
                 () = REQUESTED.notified() => Some(Change::Events(revision, Vec::new())),
-                () = sleep(SCAN_INTERVAL) => None,
+                () = sleep(proa_base::tick::until_next(SCAN_INTERVAL)) => None,
             };
             match change {
                 Some(Change::Lost) => break,

@@ -59,7 +59,7 @@ pub async fn run(daemon: Arc<Daemon>) {
         proa_base::duration::parse(daemon.settings.get("trash-retention")).unwrap_or(Duration::MAX);
     let (interval, mut aged) = (EXPIRY_INTERVAL.min(retention), Instant::now());
     loop {
-        sleep(INTERVAL).await;
+        sleep(proa_base::tick::until_next(INTERVAL)).await;
         let is_due = aged.elapsed() >= interval;
         aged = if is_due { Instant::now() } else { aged };
         let work = move || {

@@ -21,7 +21,7 @@ pub async fn run(node: Node) {
                 break;
             }
         }
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(proa_base::tick::until_next(TICK)).await;
     }
 }
 

@@ -38,7 +38,7 @@ pub async fn run(vault: Vault, saved: PathBuf) {
                 save(&known, saved.clone()).await;
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(proa_base::tick::until_next(POLL_INTERVAL)).await;
     }
 }
 
