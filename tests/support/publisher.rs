@@ -58,6 +58,11 @@ impl Publisher {
         format!("{scheme}://{HOST}:{port}/v1/update/")
     }
 
+    /// The port on which the server responds to machines.
+    pub fn port(&self) -> u16 {
+        self.omahad.machines.rsplit(':').next().unwrap().parse().unwrap()
+    }
+
     /// Runs `omahactl`; what it printed.
     pub fn omahactl(&self, words: &[&str]) -> String {
         self.omahad.done(words)

@@ -98,6 +98,7 @@ fn assert_encrypted(bench: &Bench) {
 }
 
 #[test]
+#[ignore = "long: make prove"]
 fn deployments_lose_no_request_and_a_power_cut_only_those_of_a_few_seconds() {
     with_application(
         "update.poll-interval=1h update.lock-interval=30s",

@@ -1,9 +1,10 @@
 //! The life of a cluster as users have it: from the installation media to an OS update under load.
 
 use std::io::Read;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proa_test_support::console::UEFI;
+use proa_test_support::namespaces::GATEWAY;
 use proa_test_support::page::script;
 use proa_test_support::prerequisites::image_dir;
 use proa_test_support::publisher::Publisher;
@@ -17,11 +18,53 @@ use super::site::{CDROM, MAC_PREFIX, Site};
 const PAGE: &str = "10.99.0.100:8080";
 /// Each page starts five processes on an emulated machine. `ingress::qemu` has a cheaper page and a higher rate.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+const VERSION: &str = "1000.0.1";
+/// The port of the test's update server on the machines' network.
+const UPDATE_PORT: u16 = 8000;
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(1500);
 
 #[test]
-fn machines_install_themselves_serve_the_demo_encrypted_and_update_without_a_failed_request() {
-    let settings = "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=5s \
-                    --set update.server=http://127.0.0.1:2388/v1/update/";
+fn machines_install_themselves_serve_the_demo_encrypted_and_one_updates_without_a_failed_request() {
+    with_update(&format!("{GATEWAY}:{UPDATE_PORT}"), |site, publisher| {
+        let operator = &site.operator;
+        let holds_floating_ip = |address: &&str| {
+            operator
+                .run(&format!("proactl exec -m {address} netd status"))
+                .contains("10.99.0.100: on this machine")
+        };
+        let holder = ["10.99.0.1", "10.99.0.2", "10.99.0.3"].into_iter().find(holds_floating_ip).unwrap();
+        site.forward(UPDATE_PORT, publisher.port());
+        publisher.offer(VERSION);
+        operator.run(&format!("proactl exec -m {holder} update_engine_client -check_for_update"));
+        // The server is polled instead of the machines, for which each request is expensive under emulation.
+        let deadline = Instant::now() + UPDATE_TIMEOUT;
+        loop {
+            let table = publisher.omahactl(&["instance", "list", "--no-legend"]);
+            if table.lines().any(|row| row.contains(VERSION) && row.contains("complete")) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "no machine has completed the update:\n{table}");
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        operator.wait_for("proactl status", &[VERSION]);
+    });
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn the_installed_cluster_distributes_a_release_and_all_machines_update_without_a_failed_request() {
+    with_update("127.0.0.1:2388", |Site { operator, .. }, _| {
+        operator.expect(&format!("proactl update publish --yes {VERSION}"), "[3/3]");
+        operator.expect("proactl update status", &format!("3 of 3 machines run {VERSION}"));
+    });
+}
+
+/// Installs a cluster that uses the update server at `address`, and sends requests to the demo during `update`.
+fn with_update(address: &str, update: impl FnOnce(&Site, &Publisher)) {
+    let settings = format!(
+        "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=5s \
+         --set update.server=http://{address}/v1/update/"
+    );
     let Some(site) = Site::start(&format!("{settings} --image media/proa.iso")) else { return };
     let operator = &site.operator;
     site.set_boot_parameters("quiet cloud-config-url=http://10.99.0.254/user-data");
@@ -29,7 +72,8 @@ fn machines_install_themselves_serve_the_demo_encrypted_and_update_without_a_fai
     let cd = CDROM.replace("FILE", "HOME/prod/proa.iso");
     let media = [format!("{cd} -boot order=cd"), format!("{cd} -bios {UEFI}"), "-boot order=cn".to_owned()];
     let machines = [1, 2, 3].map(|number| site.power_on(number, "raw", &media[number - 1]));
-    Publisher::start(&operator.home).make(&image_dir(), "1000.0.1", None);
+    let publisher = Publisher::start(&operator.home);
+    publisher.make(&image_dir(), VERSION, None);
     machines.iter().for_each(|machine| drop(machine.hear(INSTALLED)));
     site.run_application();
     let addresses = [("10.0.0.11,10.0.0.12", "10.99.0.1,10.99.0.2")];
@@ -38,11 +82,8 @@ fn machines_install_themselves_serve_the_demo_encrypted_and_update_without_a_fai
     assert_encrypted();
 
     let before = visits(&operator.wait_for(&format!("curl -sm 20 {PAGE}"), &["Visits: "])).unwrap();
-    let ((), samples) = traffic::record_every(REQUEST_INTERVAL, &[PAGE], || {
-        operator.expect("proactl update publish --yes 1000.0.1", "[3/3]");
-    });
-    traffic::assert_no_failures("OS update of all machines", &samples);
-    operator.expect("proactl update status", "3 of 3 machines run 1000.0.1");
+    let ((), samples) = traffic::record_every(REQUEST_INTERVAL, &[PAGE], || update(&site, &publisher));
+    traffic::assert_no_failures("OS update", &samples);
     // While the database's machine reboots, the page has no counter.
     let counted = samples.iter().filter_map(|sample| visits(sample.result.as_ref().unwrap())).count();
     let after = operator.wait_for(&format!("curl -sm 20 {PAGE} | grep 'Visits: [0-9]'"), &["Visits: "]);

@@ -72,6 +72,13 @@ impl Site {
         url
     }
 
+    /// Lets the machines reach a port on the test's loopback interface.
+    pub fn forward(&self, port: u16, local_port: u16) {
+        let socat = format!("exec socat TCP-LISTEN:{port},bind={GATEWAY},fork TCP:127.0.0.1:{local_port}");
+        self.servers.lock().unwrap().push(spawn(self.operator.command(&socat), None).unwrap());
+        self.operator.wait_for(&format!("curl -si http://{GATEWAY}:{port}/"), &["HTTP/"]);
+    }
+
     pub fn set_boot_parameters(&self, parameters: &str) {
         self.operator
             .write("www/prod.ipxe", &format!("#!ipxe\nset proa-parameters {parameters}\nchain boot.ipxe\n"));
