@@ -109,9 +109,9 @@ pub async fn run(node: Node, how: AutoCompaction, space: Arc<Space>, quota_bytes
         match how {
             AutoCompaction::Off => return,
             AutoCompaction::Bounded => {
-                if timeout(proa_base::tick::until_next(BOUNDED_EVERY), written.changed()).await.is_ok() {
-                    sleep(BOUNDED_GAP).await;
-                }
+                sleep(BOUNDED_GAP).await;
+                // Late is as good as written.
+                let _ = timeout(BOUNDED_EVERY, written.changed()).await;
             }
             AutoCompaction::Periodic(period) => sleep(period / LOOKS_A_PERIOD).await,
             AutoCompaction::Revisions(_) => sleep(REVISIONS_EVERY).await,

@@ -95,6 +95,8 @@ impl Lessor {
     /// Puts the leases that end first in front, as etcd lists them; only the
     /// leader knows which ones.
     pub fn sort_by_end(&self, ids: &mut [i64]) {
+        // The newest leases may not have deadlines yet.
+        self.follow_status();
         self.state().deadlines.sort(ids);
     }
 
@@ -144,15 +146,16 @@ impl Lessor {
     async fn run(self: Arc<Self>) {
         let mut status = self.node.status();
         loop {
-            let is_leader = status.borrow_and_update().is_leader;
+            // An elapsed tick and a change of the status both mean: look.
+            if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
+                return;
+            }
+            status.borrow_and_update();
             if !self.follow_status().is_empty() {
                 self.revoke_expired().await;
             }
-            tokio::time::sleep(proa_base::tick::until_next(TICK)).await;
-            // Only the leader has deadlines.
-            if !is_leader && status.changed().await.is_err() {
-                return;
-            }
+            // Under load the status changes all the time.
+            tokio::time::sleep(TICK).await;
         }
     }
 

@@ -9,19 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use proa_base::tick::until_next;
 use proa_etcd_api::command::{Command, command::Op};
 use proa_etcd_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use proa_etcd_member::database::Size;
 use proa_etcd_member::node::{LOW_BYTES, Node};
 use proa_etcd_store::{Raiser, Reply, is_essential, takes_space};
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 
-/// The longest time from a write to the next measurement.
+/// How often the disk is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// The time between measurements without writes, and between checks of the alarms.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The database's files may take this many times the quota while deleted data
 /// waits to be given back: merging rewrites at most all of it once.
 const MOST_TIMES_QUOTA: u64 = 2;
@@ -42,7 +37,6 @@ pub struct Space {
     low: AtomicBool,
     /// Whether all growth is refused, by the replicated alarm.
     exhausted: AtomicBool,
-    exhaustion_changed: Notify,
     /// Prefixes that stay writable above the quota; `None` without a cluster key, where any client
     /// could write there.
     reserved_prefixes: Option<Vec<String>>,
@@ -116,9 +110,7 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
     let mut alarms = None;
     let has_reserve = space.reserved_prefixes.is_some();
     let alarm_bytes = quota_bytes.saturating_mul(if has_reserve { RESERVE_TIMES_QUOTA } else { 1 });
-    let mut status = node.status();
     loop {
-        status.mark_unchanged();
         let (look, at) = (folder.clone(), node.clone());
         match tokio::task::spawn_blocking(move || look_at(&look, at.view().view.size().in_use_bytes)).await {
             Ok(Ok(seen)) => {
@@ -128,10 +120,7 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
                 space.spare_bytes.store(seen.free_bytes.saturating_sub(LOW_BYTES), Ordering::Relaxed);
                 space.low.store(is_over_quota(space.is_low(), seen, quota_bytes), Ordering::Relaxed);
                 let was_exhausted = space.exhausted.load(Ordering::Relaxed);
-                if is_over_quota(was_exhausted, seen, alarm_bytes) != was_exhausted {
-                    space.exhausted.store(!was_exhausted, Ordering::Relaxed);
-                    space.exhaustion_changed.notify_one();
-                }
+                space.exhausted.store(is_over_quota(was_exhausted, seen, alarm_bytes), Ordering::Relaxed);
                 node.set_over_quota(has_reserve && space.is_low());
                 // A task of its own, because a proposal can take seconds.
                 alarms.get_or_insert_with(|| tokio::spawn(keep_alarms(Arc::clone(&space), node.clone())));
@@ -139,10 +128,7 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
             Ok(Err(error)) => tracing::warn!("{}: {error}", folder.display()),
             Err(_) => return,
         }
-        // Every write changes the status.
-        if timeout(until_next(IDLE_INTERVAL), status.changed()).await.is_ok() {
-            sleep(until_next(LOOK_EVERY)).await;
-        }
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
@@ -167,8 +153,7 @@ async fn keep_alarms(space: Arc<Space>, node: Node) {
                 );
             }
         }
-        // A timeout is the usual outcome.
-        let _ = timeout(until_next(IDLE_INTERVAL), space.exhaustion_changed.notified()).await;
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 

@@ -269,7 +269,7 @@ fn log_change(before: Health, now: Health) {
 }
 
 impl Node {
-    /// Reports the usable bytes on the database's file system. Call it every second, and soon after a write.
+    /// Reports the usable bytes on the database's file system. Call it several times a second.
     pub fn set_free_bytes(&self, free_bytes: u64) {
         self.shared.storage.free_bytes.store(free_bytes, Relaxed);
     }

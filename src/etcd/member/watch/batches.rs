@@ -5,10 +5,12 @@
 //! That pause delays every watcher, so it is short. The streams of a large group also collect several turns.
 //! Both delays end when the writes do, because then there is nothing to merge.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use proa_etcd_api::mvccpb::Event;
 use prost::Message as _;
+use tokio::time::{Instant, sleep};
 
 /// The number of watchers of one event from which revisions are merged.
 const MANY_WATCHERS: usize = 64;
@@ -18,7 +20,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 const WAKE_INTERVAL_PER_WATCHER: Duration = Duration::from_micros(1500);
 const MAX_WAKE_INTERVAL: Duration = Duration::from_millis(500);
 /// The time without a write after which the writes count as ended.
-pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(20);
+const QUIET_PERIOD: Duration = Duration::from_millis(20);
 /// No further revision joins a response of this size.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
@@ -33,6 +35,19 @@ pub(super) fn wake_interval(watchers: usize) -> Option<Duration> {
     let shortest = pause(watchers)? * 2;
     let excess = (watchers - MANY_WATCHERS) as u32;
     Some(WAKE_INTERVAL_PER_WATCHER.saturating_mul(excess).clamp(shortest, MAX_WAKE_INTERVAL))
+}
+
+/// Waits until the `latest` revision stops changing, but no longer than `limit`.
+pub(super) async fn writes_end_within(limit: Duration, latest: &AtomicI64) -> bool {
+    let end = Instant::now() + limit;
+    while Instant::now() < end {
+        let before = latest.load(Ordering::Acquire);
+        sleep(QUIET_PERIOD).await;
+        if latest.load(Ordering::Acquire) == before {
+            return true;
+        }
+    }
+    false
 }
 
 pub(super) fn revision_of(event: &Event) -> i64 {

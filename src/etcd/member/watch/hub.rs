@@ -440,24 +440,11 @@ async fn distribute(hub: Arc<Hub>, mut source: Source) {
             (wake_at, waiting) = (batches::wake_interval(waiting).map(|it| Instant::now() + it), 0);
         }
         if let Some(pause) = pause
-            && writes_end_within(pause, &source.latest).await
+            && batches::writes_end_within(pause, &source.latest).await
         {
             wake_at = Some(Instant::now());
         }
     }
-}
-
-/// Waits until the `latest` revision stops changing, but no longer than `limit`.
-async fn writes_end_within(limit: Duration, latest: &AtomicI64) -> bool {
-    let end = Instant::now() + limit;
-    while Instant::now() < end {
-        let before = latest.load(Ordering::Acquire);
-        sleep(batches::QUIET_PERIOD).await;
-        if latest.load(Ordering::Acquire) == before {
-            return true;
-        }
-    }
-    false
 }
 
 /// Feeds one watcher from the disk until it is synced or gone.
