@@ -49,8 +49,9 @@ release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 # buildroot/commit.rs would find the same value, but cause a link of several minutes in every new clone.
-commit := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
-changes := $(shell git status --porcelain -- applets qemu release src Cargo.lock Cargo.toml 2>/dev/null)
+sources := $(shell sed 1d buildroot/sources.txt)
+commit := $(or $(shell git log -1 --abbrev=12 --format=%h -- $(sources) 2>/dev/null),unknown)
+changes := $(shell git status --porcelain -- $(sources) 2>/dev/null)
 export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))

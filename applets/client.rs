@@ -57,8 +57,7 @@ mod tests {
     fn the_client_knows_the_same_settings_as_a_machine() {
         let want = render(&crate::KNOWN);
         if std::env::var_os("PROA_WRITE_DOCS").is_some() {
-            return std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/client_settings.txt"), want)
-                .unwrap();
+            return std::fs::write("client_settings.txt", want).unwrap();
         }
         assert!(
             render(&KNOWN) == want,

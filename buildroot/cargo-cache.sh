@@ -3,6 +3,7 @@
 #
 # Cargo compares modification times, so clones that shared a target directory could run each other's code.
 # Instead, a new clone gets a copy, and each of its files gets the saved time only if it has the saved content.
+# No program may contain the clone's path; `docs::tidy` checks that.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . buildroot/cache.sh
@@ -46,9 +47,6 @@ restore)
     git ls-files -z | xargs -0 touch --no-create --no-dereference
     awk -F '\t' 'NR == FNR { same[$0]; next } $2 in same' <(checksums) "$saved/times" |
         while read -r time _ path; do touch -d "@$time" "$path"; done
-    # These compile the clone's path into a program.
-    { git grep -lE 'env!\("CARGO_(BIN_EXE|MANIFEST_DIR|TARGET_TMPDIR)' -- '*.rs' || [ $? = 1 ]; } |
-        xargs --no-run-if-empty touch --no-create
     mkdir -p build
     copy "$saved/target" build/target.part
     mv build/target.part target

@@ -4,8 +4,7 @@
 
 use std::{env, process::Command};
 
-/// Paths whose uncommitted changes mark the commit as dirty, relative to the repository.
-const SOURCES: [&str; 6] = ["applets", "qemu", "release", "src", "Cargo.lock", "Cargo.toml"];
+const SOURCES: &str = include_str!("sources.txt");
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
@@ -14,13 +13,16 @@ fn git(arguments: &[&str]) -> Option<String> {
 
 fn commit() -> Option<String> {
     let root = git(&["rev-parse", "--show-toplevel"])?;
-    let sources = SOURCES.map(|path| format!("{root}/{path}"));
+    let paths = SOURCES.lines().filter(|line| !line.starts_with('#'));
+    let sources: Vec<String> = paths.map(|path| format!("{root}/{path}")).collect();
     // The reflog grows with every commit and checkout.
     let log = git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"])?;
     sources.iter().chain([&log]).for_each(|path| println!("cargo:rerun-if-changed={path}"));
-    let status = [&["status", "--porcelain", "--"][..], &sources.each_ref().map(String::as_str)].concat();
-    let dirty = if git(&status)?.is_empty() { "" } else { "-dirty" };
-    Some(git(&["rev-parse", "--short=12", "HEAD"])? + dirty)
+    let sources: Vec<&str> = sources.iter().map(String::as_str).collect();
+    let for_sources = |arguments: &[&str]| git(&[arguments, &["--"], &sources].concat());
+    let dirty = if for_sources(&["status", "--porcelain"])?.is_empty() { "" } else { "-dirty" };
+    let commit = for_sources(&["log", "-1", "--abbrev=12", "--format=%h"])?;
+    (!commit.is_empty()).then(|| commit + dirty)
 }
 
 /// Sets `PROA_COMMIT`, unless the environment has it, as it must for a build without Git.

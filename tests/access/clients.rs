@@ -100,7 +100,7 @@ fn fleetctl(place: &Place, person: &str) {
 }
 
 fn python_with_etcd3() -> PathBuf {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/python.sh");
+    let script = proa_test_support::paths::in_repository("tests/clients/python.sh");
     let found = Command::new(script).output().unwrap();
     assert!(found.status.success(), "{}", said(&found));
     PathBuf::from(String::from_utf8(found.stdout).unwrap().trim())

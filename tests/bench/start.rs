@@ -12,7 +12,7 @@ mod median;
 
 use std::{
     env, fs,
-    path::{Path, PathBuf},
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
@@ -106,7 +106,7 @@ fn main() {
     let image_dir = env::var("PROA_IMAGE_DIR").unwrap_or_else(|_| "build".into());
     let dir = tempfile::tempdir().unwrap();
     let image = Image::open(Path::new(&image_dir)).unwrap().unpacked(dir.path()).unwrap();
-    let proa: PathBuf = env::var("PROA_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_proa").into()).into();
+    let proa = proa_test_support::etcd::proa();
     let accel = Accel::find(&image, dir.path()).unwrap();
     println!("{MACHINES} machines, {}, seconds from power-on\n", accel.name());
     println!("| round | {} | all are listed | processor time |", STEPS.join(" | "));

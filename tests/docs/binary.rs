@@ -8,10 +8,10 @@ use std::{
     process::{Command, Output},
 };
 
-const PROA: &str = env!("CARGO_BIN_EXE_proa");
+use proa_test_support::paths::{built_binary, tempdir_in_target};
 
 fn run_as(name: &str, args: &[&str]) -> Output {
-    Command::new(PROA).arg0(name).args(args).output().expect("the binary starts")
+    Command::new(built_binary()).arg0(name).args(args).output().expect("the binary starts")
 }
 
 #[test]
@@ -41,9 +41,9 @@ fn install_links_makes_each_link_and_may_run_again() {
 
 /// The binary alone in a folder, as cargo or somebody's hands put it there.
 fn alone() -> (tempfile::TempDir, PathBuf) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary folder");
+    let dir = tempdir_in_target();
     let proa = dir.path().join("proa");
-    fs::hard_link(PROA, &proa).expect("a link in the same file system");
+    fs::hard_link(built_binary(), &proa).expect("a link in the same file system");
     (dir, proa)
 }
 
@@ -98,7 +98,8 @@ fn both_ways_to_call_a_command_are_one() {
 #[test]
 fn the_binary_is_fully_static() {
     let readelf = |flag: &str| {
-        let output = Command::new("readelf").args([flag, PROA]).output().expect("readelf of binutils");
+        let output =
+            Command::new("readelf").arg(flag).arg(built_binary()).output().expect("readelf of binutils");
         assert!(output.status.success(), "readelf {flag} failed");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
@@ -110,7 +111,7 @@ fn the_binary_is_fully_static() {
 /// binary runs on, and dies if they are of another version.
 #[test]
 fn nothing_of_the_system_is_loaded_to_look_names_up() {
-    let output = Command::new("nm").arg(PROA).output().expect("nm of binutils");
+    let output = Command::new("nm").arg(built_binary()).output().expect("nm of binutils");
     let symbols = String::from_utf8_lossy(&output.stdout);
     let has = |name: &str| symbols.lines().any(|line| line.split(' ').next_back() == Some(name));
     assert!(has("main"), "the binary under test has symbols");

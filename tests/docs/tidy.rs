@@ -273,3 +273,17 @@ fn nothing_is_left_undone_behind_a_command() {
         }
     }
 }
+
+/// `buildroot/cargo-cache.sh` gives a clone the programs of another, which must not refer to that one's files.
+#[test]
+fn no_program_contains_the_path_of_its_clone() {
+    let macros = ["BIN_EXE", "MANIFEST_DIR", "TARGET_TMPDIR"].map(|name| format!("env!(\"CARGO_{name}"));
+    for path in ["applets", "qemu", "release", "src", "tests"].iter().flat_map(|it| sources(Path::new(it))) {
+        let text = fs::read_to_string(&path).expect("a source file");
+        assert!(
+            !macros.iter().any(|it| text.contains(it)),
+            "{}: use proa_test_support::paths",
+            path.display()
+        );
+    }
+}

@@ -14,7 +14,7 @@ use crate::{PROGRAMS, load, sample};
 fn validate(name: &str, content: &str, flags: &[&str]) -> (i32, String, String) {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(name), content).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_proa"));
+    let mut command = Command::new(proa_test_support::paths::built_binary());
     command
         .arg0("proactl")
         .env_clear()

@@ -101,8 +101,9 @@ pub fn salvage(bytes: &[u8]) -> Config {
 
 #[test]
 fn the_keys_survive_an_error_anywhere_else_in_the_file() {
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_proa")).args(["proa-key", "generate"]).output();
+    let output = std::process::Command::new(proa_test_support::paths::built_binary())
+        .args(["proa-key", "generate"])
+        .output();
     let key = String::from_utf8(output.unwrap().stdout).unwrap().trim().to_owned();
     let access = format!("ssh_authorized_keys: [{SSH_KEY}]\nproa:\n  key: {key}\n");
     let errors =

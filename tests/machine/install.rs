@@ -42,7 +42,7 @@ fn a_machine_installs_itself_from_a_stick() {
         return;
     }
     // A disk that can be written past the cache, as the manual has it, is where programs are built.
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = proa_test_support::paths::tempdir_in_target();
     let image_dir = image_dir();
     let image = Image::open(&image_dir).unwrap_or_else(|error| panic!("{error}"));
     let accel = Accel::find(&image, dir.path()).unwrap();

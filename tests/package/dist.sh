@@ -89,7 +89,7 @@ stub() { { printf '#!/bin/bash\nset -eu\n' && cat; } >"buildroot/$1.sh" && chmod
 
 set_up_checkout() {
     mkdir -p "$work"/{checkout/buildroot,demo/licenses}
-    cp --parents -t "$work/checkout" Makefile .gitignore buildroot/{apt,cache,dist,outdated,packages}.sh buildroot/commit.rs
+    cp --parents -t "$work/checkout" Makefile .gitignore buildroot/{apt,cache,dist,outdated,packages}.sh buildroot/{commit.rs,sources.txt}
     cd "$work/checkout"
     printf '[workspace.package]\nversion = "0.2.0"\n' >Cargo.toml
     printf '%s\n' bash openssl >buildroot/packages.txt

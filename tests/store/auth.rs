@@ -172,7 +172,7 @@ fn a_new_password_voids_the_tokens_of_the_old_one() {
 
 #[test]
 fn a_signed_token_is_good_at_every_member_and_outlives_them_all() {
-    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/etcd/server/auth/testdata");
+    let keys = proa_test_support::paths::in_repository("src/etcd/server/auth/testdata");
     let (private, public) = (keys.join("ec1.pem"), keys.join("ec.pub"));
     let signed = format!(
         "--auth-token=jwt,sign-method=ES256,priv-key={},pub-key={}",

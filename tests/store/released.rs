@@ -20,8 +20,9 @@ fn ask(url: &str, words: &[&str]) -> String {
 #[test]
 fn a_store_of_the_first_formats_is_whole() {
     let folder = tempfile::tempdir().unwrap();
-    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/store-1.tar.zst");
-    let status = Command::new("tar").args(["--zstd", "-xf", sample, "-C"]).arg(folder.path()).status();
+    let sample = proa_test_support::paths::in_repository("tests/released/store-1.tar.zst");
+    let status =
+        Command::new("tar").args(["--zstd", "-xf"]).arg(sample).arg("-C").arg(folder.path()).status();
     assert!(status.unwrap().success());
     let before = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
     let peer = free_url();

@@ -9,26 +9,21 @@ use proa_etcd_client::Client;
 use proa_etcd_client::api::etcdserverpb::{PutRequest, StatusRequest};
 pub use proa_test_ports::free_url;
 
+use crate::paths::{built_binary, in_repository};
+
 /// Longer than anything takes here on a loaded machine of two cores.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The binary under test.
 pub fn proa() -> PathBuf {
-    std::env::var_os("PROA_BIN").filter(|path| !path.is_empty()).map_or_else(
-        || {
-            // Cargo puts test binaries into `deps`, below the directory of the package's binaries.
-            let test = std::env::current_exe().unwrap();
-            test.ancestors().nth(2).unwrap().join("proa")
-        },
-        PathBuf::from,
-    )
+    std::env::var_os("PROA_BIN").filter(|path| !path.is_empty()).map_or_else(built_binary, PathBuf::from)
 }
 
 /// The folder with the programs of Debian's etcd of this version, `3.4` or `3.5`; fetched if it
 /// is not there yet.
 pub fn debian(version: &str) -> PathBuf {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../buildroot/peers.sh");
-    let output = Command::new(script).stderr(Stdio::inherit()).output().unwrap();
+    let script = "buildroot/peers.sh";
+    let output = Command::new(in_repository(script)).stderr(Stdio::inherit()).output().unwrap();
     assert!(output.status.success(), "{script} failed");
     let listed = String::from_utf8(output.stdout).unwrap();
     let folder = listed.lines().find_map(|line| line.strip_prefix(version)?.strip_prefix(' '));

@@ -29,6 +29,7 @@ pub mod omahad;
 pub mod operator;
 pub mod own_update;
 pub mod page;
+pub mod paths;
 pub mod pki;
 pub mod place;
 pub mod prerequisites;

@@ -3,15 +3,16 @@
 use std::{io::ErrorKind, net::IpAddr, time::Duration};
 
 use futures_util::future::join_all;
-use proa_fleet_model::suspicion::{FILE, Suspects, Votes};
+use proa_fleet_model::{
+    api::MACHINE_API_PORT,
+    suspicion::{FILE, Suspects, Votes},
+};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// proad's default port, which firewalls between machines allow. The kernel responds even if nothing listens.
-const PORT: u16 = 2387;
 /// Covers the kernel's first retransmission, after 1 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -38,7 +39,8 @@ fn read() -> Suspects {
 
 /// A refusal is a response, and a local error proves nothing.
 async fn is_silent(address: IpAddr) -> bool {
-    match timeout(CONNECT_TIMEOUT, proa_net::host::connect(&address.to_string(), PORT)).await {
+    // Firewalls between machines allow this port, and the kernel responds even if nothing listens.
+    match timeout(CONNECT_TIMEOUT, proa_net::host::connect(&address.to_string(), MACHINE_API_PORT)).await {
         Ok(result) => result.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable),
         Err(_) => true,
     }

@@ -70,6 +70,7 @@ fn a_backup_is_restored_on_new_machines() {
     operator.run(&format!("mkdir old; tar -C old -xf '{}'", archive.display()));
     operator.expect("proactl restore --yes --key-file old/key old/backup", "Copied demo_data");
     // The sample's images have other digests than today's.
-    operator.run(&format!("fleetctl up --no-block --pull '{}/buildroot/demo'", env!("CARGO_MANIFEST_DIR")));
+    let demo = proa_test_support::paths::in_repository("buildroot/demo");
+    operator.run(&format!("fleetctl up --no-block --pull '{}'", demo.display()));
     operator.wait_for("echo visits=$(fleetctl exec demo-db valkey-cli get visits)", &["visits=358"]);
 }

@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use crate::differential::v2::Http;
-use proa_test_support::etcd::{PATIENCE, free_url, proa};
+use proa_test_support::etcd::{PATIENCE, debian, free_url, proa};
 
 /// Small, so that big values and what does not fit are cheap to send.
 const MAX_REQUEST_BYTES: usize = 100_000;
@@ -140,11 +140,5 @@ impl Drop for Peer {
 
 /// The real etcd's program of a version, fetched when it is not there yet.
 pub fn oracle(version: &str) -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output = Command::new(root.join("buildroot/peers.sh")).stderr(Stdio::inherit()).output().unwrap();
-    assert!(output.status.success(), "buildroot/peers.sh failed");
-    let lines = String::from_utf8(output.stdout).unwrap();
-    let mut rows = lines.lines().filter_map(|line| line.split_once(' '));
-    let (_, folder) = rows.find(|(found, _)| *found == version).expect("a version that peers.sh fetches");
-    Path::new(folder).join("usr/bin/etcd")
+    debian(version).join("etcd")
 }
