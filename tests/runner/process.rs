@@ -1,7 +1,7 @@
 //! Lists the compiled tests, and runs one job.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -64,7 +64,16 @@ pub struct Outcome {
 pub fn run(job: &Job, variables: &[String], timeout_s: u64, log: &Path) -> io::Result<Outcome> {
     let (start, file) = (Instant::now(), File::create(log)?);
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig=TERM", "timeout", "--kill-after=10", &timeout_s.to_string()]);
+    command.arg("--pdeathsig=TERM");
+    // The kernel's autogroups share the CPU between sessions, and each daemon of a test has its own. In the
+    // runner's session, all other jobs would get one share together. sudo's cached password needs the terminal.
+    if !io::stdin().is_terminal() {
+        command.arg("setsid");
+        if job.cpu_percent == 0 {
+            command.args(["sh", "-c", "echo 19 2>/dev/null >/proc/self/autogroup; exec \"$@\"", "sh"]);
+        }
+    }
+    command.args(["timeout", "--kill-after=10", &timeout_s.to_string()]);
     command.args(["nice", "-n", if job.cpu_percent == 0 { "19" } else { "0" }, "env"]);
     command.args(variables).args(&job.command).current_dir(&job.directory);
     let pid = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?.id();
