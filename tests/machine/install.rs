@@ -5,7 +5,6 @@
 
 #[allow(dead_code, reason = "each test uses its part")]
 use std::{
-    env,
     fs::{self, File},
     os::unix::fs::MetadataExt as _,
     path::Path,

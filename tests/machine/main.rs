@@ -33,6 +33,7 @@ mod provisioning;
 mod readiness;
 mod release_typed;
 mod replicas;
+mod script_unit;
 mod service_network;
 mod services;
 mod services_benchmark;
