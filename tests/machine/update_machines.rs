@@ -13,35 +13,49 @@ fn is(seen: &[Seen], version: &str, status: &str) -> bool {
     matches!(seen, [machine] if machine.version == version && machine.status == status)
 }
 
-#[test]
-fn a_good_release_stays_and_a_bad_one_is_given_back_once() {
-    if !has_image() {
-        return;
-    }
-    let bench = Bench::boot(1, |_, _| {});
-    let image = image_dir();
+fn boot() -> Option<Bench> {
+    let bench = has_image().then(|| Bench::boot(1, |_, _| {}))?;
     bench.wait_for_table("the machine asks for updates", |seen| seen.len() == 1);
+    Some(bench)
+}
+
+#[test]
+fn a_bad_release_is_rolled_back_and_not_tried_again() {
+    let Some(bench) = boot() else { return };
+    assert_rollback(&bench, "init-crash", &version(1), ['A', 'B']);
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn a_good_release_stays_and_a_bad_one_is_given_back_once() {
+    let Some(bench) = boot() else { return };
     let good = version(1);
-    bench.publisher.publish(&image, &good, Some("kernel-other"));
+    bench.publisher.publish(&image_dir(), &good, Some("kernel-other"));
     bench.note(&format!("release {good} is published, with another kernel"));
     bench.wait_for_table("it runs that and finds it good", |seen| is(seen, &good, "complete"));
     assert_eq!(bench.starts(0, 'A'), 1);
 
     for (number, name) in bad_releases("init-crash").into_iter().enumerate() {
-        let version = version(number + 2);
-        let before = bench.all_starts()[0];
-        bench.publisher.publish(&image, &version, Some(name));
-        bench.note(&format!("release {version} is published: {name}"));
-        let failed = || bench.publisher.omahactl(&["failed", "list", "--no-legend"]);
-        bench.wait_for_table(&format!("it is back on {good} and says why"), |_| failed().contains(&version));
-        bench.note(failed().lines().find(|line| line.contains(&version)).unwrap());
-        let halted = bench.publisher.omahactl(&["group", "list", "--no-legend"]);
-        assert!(halted.contains("halted"), "{halted}");
-        // The server offers it to nobody, and the machine would not take it.
-        let after = bench.all_starts()[0];
-        let starts = (after.0 - before.0, after.1 - before.1);
-        assert_eq!(starts.1, 1, "back within two starts");
-        assert!(starts.0 <= 1, "the bad release was started {} times", starts.0);
-        bench.publisher.omahactl(&["group", "clear", "stable"]);
+        assert_rollback(&bench, name, &version(number + 2), ['B', 'A']);
     }
+}
+
+/// Publishes the bad release `name` to a machine that runs `good_slot`.
+fn assert_rollback(bench: &Bench, name: &str, version: &str, [good_slot, bad_slot]: [char; 2]) {
+    let starts = || [good_slot, bad_slot].map(|slot| bench.starts(0, slot));
+    let (before, good) = (starts(), bench.seen().remove(0).version);
+    bench.publisher.publish(&image_dir(), version, Some(name));
+    bench.note(&format!("release {version} is published: {name}"));
+    let failed = || bench.publisher.omahactl(&["failed", "list", "--no-legend"]);
+    bench.wait_for_table(&format!("it is back on {good} and says why"), |seen| {
+        seen[0].version == good && failed().contains(version)
+    });
+    bench.note(failed().lines().find(|line| line.contains(version)).unwrap());
+    let halted = bench.publisher.omahactl(&["group", "list", "--no-legend"]);
+    assert!(halted.contains("halted"), "{halted}");
+    // The server offers it to nobody, and the machine would not take it.
+    let after = starts();
+    assert_eq!(after[0] - before[0], 1, "back within two starts");
+    assert!(after[1] - before[1] <= 1, "the bad release was started {} times", after[1] - before[1]);
+    bench.publisher.omahactl(&["group", "clear", "stable"]);
 }
