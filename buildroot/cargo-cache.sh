@@ -47,6 +47,8 @@ restore)
     git ls-files -z | xargs -0 touch --no-create --no-dereference
     awk -F '\t' 'NR == FNR { same[$0]; next } $2 in same' <(checksums) "$saved/times" |
         while read -r time _ path; do touch -d "@$time" "$path"; done
+    # For a build script that depends on a directory, Cargo compares the directory's own time too.
+    git ls-tree -r -d -z --name-only HEAD | xargs -0 --no-run-if-empty touch --no-create -d @0
     mkdir -p build
     copy "$saved/target" build/target.part
     mv build/target.part target
