@@ -11,7 +11,7 @@ use proa_test_support::prerequisites::image_dir;
 const UNIT: &str = "checks.service";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than a boot and the checks take under emulation on a busy host.
-pub const TIMEOUT: Duration = Duration::from_secs(1200);
+pub const TIMEOUT: Duration = Duration::from_secs(1500);
 
 /// Returns the script's journal once it has exited and logged `last_line`.
 pub fn run(script: &str, last_line: &str, timeout: Duration) -> String {
