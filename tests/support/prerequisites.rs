@@ -10,13 +10,18 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 /// Set in the child process that runs a single test with more privileges.
 const CHILD: &str = "PROA_TEST_CHILD";
 /// New network and mount namespaces.
 const UNSHARE: [&str; 3] = ["unshare", "--net", "--mount"];
 const SUDO: [&str; 2] = ["sudo", "--non-interactive"];
+/// After a child has exited, its output is complete once no line has arrived for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
 /// The directory of the image under test.
 pub fn image_dir() -> PathBuf {
@@ -124,13 +129,26 @@ fn run_again(launchers: &[Vec<&str>], requirement: &str) -> bool {
         .unwrap();
     // Line by line, so that a test that times out has a log.
     let mut has_run = false;
-    for line in BufReader::new(child.stdout.take().unwrap()).split(b'\n') {
-        let line = String::from_utf8_lossy(&line.unwrap()).into_owned();
+    read_until_exit(&mut child, |line| {
         has_run |= line.contains(" 1 passed;");
         println!("{line}");
-    }
+    });
     assert!(child.wait().unwrap().success() && has_run, "the test failed in its child process");
     false
+}
+
+/// Passes on the lines of a child's output. A process that outlives the child may keep the pipe open.
+fn read_until_exit(child: &mut Child, mut on_line: impl FnMut(&str)) {
+    let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
+    thread::spawn(move || output.split(b'\n').map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    loop {
+        let has_exited = child.try_wait().unwrap().is_some();
+        match lines.recv_timeout(QUIET_PERIOD) {
+            Ok(line) => on_line(&String::from_utf8_lossy(&line)),
+            Err(RecvTimeoutError::Timeout) if !has_exited => {}
+            Err(_) => return,
+        }
+    }
 }
 
 /// Arguments for env(1) that restore what sudo removes.
@@ -142,4 +160,21 @@ fn child_environment() -> Vec<OsString> {
     let kept = env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept));
     let assignment = |(name, value): (OsString, OsString)| [name, value].join("=".as_ref());
     kept.chain([("PATH".into(), path), (CHILD.into(), "1".into())]).map(assignment).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_outlives_the_test_does_not_delay_it() {
+        // The background process keeps the output open until the test closes its input.
+        let mut command = Command::new("sh");
+        command.args(["-c", "exec 3<&0; cat <&3 & echo first; echo last"]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (_input, mut lines) = (child.stdin.take(), Vec::new());
+        read_until_exit(&mut child, |line| lines.push(line.to_owned()));
+        assert!(child.wait().unwrap().success());
+        assert_eq!(lines, ["first", "last"]);
+    }
 }

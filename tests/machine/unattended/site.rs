@@ -74,7 +74,9 @@ impl Site {
 
     /// Lets the machines reach a port on the test's loopback interface.
     pub fn forward(&self, port: u16, local_port: u16) {
-        let socat = format!("exec socat TCP-LISTEN:{port},bind={GATEWAY},fork TCP:127.0.0.1:{local_port}");
+        // The timeout ends the process of a connection whose machine was switched off.
+        let socat =
+            format!("exec socat -T 120 TCP-LISTEN:{port},bind={GATEWAY},fork TCP:127.0.0.1:{local_port}");
         self.servers.lock().unwrap().push(spawn(self.operator.command(&socat), None).unwrap());
         self.operator.wait_for(&format!("curl -si http://{GATEWAY}:{port}/"), &["HTTP/"]);
     }
