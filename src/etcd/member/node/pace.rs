@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const MANY: u64 = 2;
 /// With fewer entries in a tick nobody is in a hurry.
 const FEW_ENTRIES: u64 = 10;
+/// Less than half of the kernel's default on any number of CPUs.
+const SHORT_SLICE_NS: u64 = 300_000;
 
 /// Seen by all threads of a member.
 #[derive(Default)]
@@ -43,8 +45,11 @@ impl Pace {
 
 /// What the calling thread has asked the kernel for.
 pub(super) struct Turn {
-    /// A real-time priority: woken by the disk while other programs are busy, an ordinary thread waits a
-    /// whole tick (4 ms) for its turn where the sync took 0.1 ms.
+    /// Whether it requests a short time slice. Since Linux 6.12, it then preempts a busy program when it wakes up,
+    /// instead of waiting for up to a tick (4 ms) after a sync that took 0.1 ms.
+    ///
+    /// It must not have a real-time policy. Channels, RocksDB and the allocator spin while another thread is in a
+    /// critical section. A real-time thread that has preempted that one would spin until it is throttled, for 1 s.
     is_urgent: bool,
     gathers: Option<bool>,
 }
@@ -60,24 +65,27 @@ impl Turn {
         if self.gathers.replace(gathers) == Some(gathers) {
             return;
         }
-        let (policy, priority) = match (gathers, self.is_urgent) {
-            (true, _) => (libc::SCHED_BATCH, 0),
-            (false, true) => (libc::SCHED_FIFO, 10),
-            (false, false) => (libc::SCHED_OTHER, 0),
-        };
-        // Without the right to it the thread is an ordinary one.
-        if !ask(policy, priority) {
-            ask(libc::SCHED_OTHER, 0);
+        match (gathers, self.is_urgent) {
+            (true, _) => set_policy(libc::SCHED_BATCH, 0),
+            (false, true) => set_policy(libc::SCHED_OTHER, SHORT_SLICE_NS),
+            (false, false) => set_policy(libc::SCHED_OTHER, 0),
         }
     }
 }
 
-fn ask(policy: libc::c_int, priority: libc::c_int) -> bool {
-    // SAFETY: plain data; the call affects this thread only.
+/// Sets the calling thread's policy and time slice, where 0 is the default. A failure costs only speed.
+fn set_policy(policy: libc::c_int, slice_ns: u64) {
+    // SAFETY: the attributes are plain data and outlive the call, which affects only this thread.
     unsafe {
-        let mut parameters: libc::sched_param = std::mem::zeroed();
-        parameters.sched_priority = priority;
-        libc::sched_setscheduler(0, policy | libc::SCHED_RESET_ON_FORK, &raw const parameters) == 0
+        let attributes = libc::sched_attr {
+            size: size_of::<libc::sched_attr>() as u32,
+            sched_policy: policy as u32,
+            sched_flags: libc::SCHED_FLAG_RESET_ON_FORK as u64,
+            sched_nice: libc::getpriority(libc::PRIO_PROCESS, 0),
+            sched_runtime: slice_ns,
+            ..std::mem::zeroed()
+        };
+        libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
     }
 }
 
@@ -92,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn threads_gather_only_while_many_clients_write() {
+    fn threads_gather_only_while_many_clients_write_and_are_never_real_time() {
         let pace = Pace::default();
-        let mut turn = Turn::new(false);
+        let mut turns = [false, true].map(Turn::new);
         #[rustfmt::skip]
         let ticks = [
             ("nothing",           0,   0,    libc::SCHED_OTHER),
@@ -107,8 +115,10 @@ mod tests {
         for (name, entries, proposals, want) in ticks {
             pace.count(entries, proposals);
             pace.look();
-            turn.follow(&pace);
-            assert_eq!(policy(), want, "{name}");
+            for turn in &mut turns {
+                turn.follow(&pace);
+                assert_eq!(policy(), want, "{name}");
+            }
         }
     }
 }
