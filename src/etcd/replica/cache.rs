@@ -89,10 +89,22 @@ impl Cache {
         let floor = index.min(persisted);
         while self.base.index < floor && (self.size_bytes > limit_bytes || self.entries.len() > limit_entries)
         {
-            let old = self.entries.pop_front().expect("base is below persisted, so an entry is there");
-            self.size_bytes -= cost_bytes(&old);
-            self.base = Position::of(&old);
+            self.drop_oldest();
         }
+    }
+
+    /// Drops the entries up to `index`, which must be applied and persisted, and frees their memory.
+    pub(crate) fn expire(&mut self, index: u64) {
+        while self.base.index < index {
+            self.drop_oldest();
+        }
+        self.entries.shrink_to(2 * self.entries.len());
+    }
+
+    fn drop_oldest(&mut self) {
+        let old = self.entries.pop_front().expect("base is below persisted, so an entry is there");
+        self.size_bytes -= cost_bytes(&old);
+        self.base = Position::of(&old);
     }
 
     /// Bytes of the entries after `index`.

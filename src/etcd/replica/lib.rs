@@ -19,6 +19,7 @@ mod cache;
 mod change;
 mod config;
 pub mod enrollment;
+mod expiry;
 pub mod founding;
 pub mod health;
 pub mod ids;

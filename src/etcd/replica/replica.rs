@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot};
-use raft::{RawNode, SnapshotStatus, StateRole};
+use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
 use crate::cache::{Cache, Position};
 use crate::change::encode_conf_change;
 use crate::config::{Config, Start, StartError};
+use crate::expiry::Expiry;
 use crate::input::{Broken, Dropped, Here, Verdict, judge};
 use crate::output::{Output, ProposeError, SnapshotWanted, Standing, Write};
 use crate::reads::Reads;
@@ -25,6 +26,7 @@ pub struct Replica {
     pub(crate) raw: RawNode<Cache>,
     pub(crate) config: Config,
     reads: Reads,
+    expiry: Expiry,
     standing: Standing,
     pub(crate) held: VecDeque<Held>,
     released: Vec<Message>,
@@ -58,6 +60,7 @@ impl Replica {
         let mut replica = Self {
             raw,
             reads: Reads::new(config.boot_nonce),
+            expiry: Expiry::default(),
             standing: Standing { term: hard_state.term, ..Standing::default() },
             held: VecDeque::new(),
             released: Vec::new(),
@@ -76,11 +79,22 @@ impl Replica {
     /// One heartbeat interval has passed.
     pub fn tick(&mut self) {
         self.reads.tick();
+        self.expire_entries();
         if self.raw.raft.state != StateRole::Leader && self.disk_is_behind() {
             return;
         }
         self.raw.tick();
         self.keep_timeout();
+    }
+
+    fn expire_entries(&mut self) {
+        let raft = &self.raw.raft;
+        let Some(expired) = self.expiry.tick(raft.raft_log.applied) else { return };
+        // A follower that receives a large snapshot needs all that follows it, however long the transfer takes.
+        let followers = raft.prs().iter().map(|(_, it)| it).filter(|_| raft.state == StateRole::Leader);
+        let connected = followers.filter(|it| it.recent_active || it.state != ProgressState::Probe);
+        let last = connected.map(|it| it.matched).fold(expired.min(raft.raft_log.persisted), u64::min);
+        self.raw.mut_store().expire(last);
     }
 
     /// Takes a message from a peer.
