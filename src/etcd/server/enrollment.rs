@@ -104,29 +104,31 @@ pub async fn resolve(config: &Config, bootstrap: Bootstrap, tls: &PeerTls) -> Re
         return Ok(bootstrap);
     };
     tell_systemd();
-    let (step, responses) = survey(config, &list, tls).await?;
+    // It responds until the member starts: the quorum that a rejoin needs may include a machine that waits for that.
+    let mut listeners = blank::listen(&config.listen_peers, tls).map_err(NodeError::Peers)?;
+    let (step, responses) = survey(&list, tls).await;
     let is_used = responses.iter().any(|it| list.classify(it) == Response::Running(Record::Used));
-    match step {
+    let result = match step {
         // With `--initial-cluster-state=existing`, it is the operator who adds a new member.
         Step::Rejoin if list.ids.is_some() || is_used || marker(config).exists() => {
             rejoin(config, &list, &responses, tls).await
         }
         Step::Join => Ok(Bootstrap::Join { others: list.others.concat() }),
         Step::Bootstrap | Step::Rejoin | Step::Wait => Ok(bootstrap),
-    }
+    };
+    listeners.shutdown().await;
+    result
 }
 
 /// Polls the others until there is a step to take, and returns their last responses with it.
-async fn survey(config: &Config, list: &List, tls: &PeerTls) -> Result<(Step, Vec<Known>), RunError> {
-    let mut listeners = blank::listen(&config.listen_peers, tls).map_err(NodeError::Peers)?;
+async fn survey(list: &List, tls: &PeerTls) -> (Step, Vec<Known>) {
     let mut reported = String::new();
     loop {
         let results = list.ask(tls).await;
         let responses = results.iter().map(|it| it.as_ref().map_or(Response::Silent, |it| list.classify(it)));
         let step = decide(&responses.collect::<Vec<_>>());
         if step != Step::Wait {
-            listeners.shutdown().await;
-            return Ok((step, results.into_iter().flatten().collect()));
+            return (step, results.into_iter().flatten().collect());
         }
         let failures =
             list.others.iter().zip(&results).filter_map(|(urls, it)| Some((urls, it.as_ref().err()?)));

@@ -11,6 +11,7 @@ use super::{namespaces::first_boot, server::Server};
 
 const SSH: &str = "ssh -F none -i .ssh/id_ed25519 -o BatchMode=yes -o StrictHostKeyChecking=no \
                    -o UserKnownHostsFile=/dev/null core@10.99.0.1";
+const THREE_VOTERS: &str = "[ $(etcdctl member list | grep -c ':2379, false') = 3 ]";
 const HAS_FAILED: &str = "cat /run/proa/provision-error";
 
 fn place(computers: usize) -> Option<Place> {
@@ -92,21 +93,21 @@ fn a_clone_reports_that_it_ignores_its_user_data() {
     assert!(machine.wait_for(show).contains("the instance ID has changed from template to clone"));
 }
 
+fn start_member(place: &Place, key: &str, number: usize) -> Machine {
+    let parameters = format!(
+        "etcd.name=m{number} etcd.listen-peer-urls=http://10.99.0.{number}:2380 network.encryption=off \
+         etcd.listen-client-urls=http://0.0.0.0:2379 \
+         etcd.initial-cluster=m1=http://10.99.0.1:2380,m2=http://10.99.0.2:2380,m3=http://10.99.0.3:2380"
+    );
+    Machine::start(&place.network, number, &place.path(""), &parameters, Some(key))
+}
+
 #[test]
 fn a_recreated_member_rejoins_and_never_votes_without_its_data() {
     let Some(place) = place(3) else { return };
     let key = place.new_key("key");
-    let start = |number| {
-        let parameters = format!(
-            "etcd.name=m{number} etcd.listen-peer-urls=http://10.99.0.{number}:2380 network.encryption=off \
-             etcd.listen-client-urls=http://0.0.0.0:2379 \
-             etcd.initial-cluster=m1=http://10.99.0.1:2380,m2=http://10.99.0.2:2380,m3=http://10.99.0.3:2380"
-        );
-        Machine::start(&place.network, number, &place.path(""), &parameters, Some(&key))
-    };
-    let [mut first, stale, recreated] = [1, 2, 3].map(start);
-    let three_voters = "[ $(etcdctl member list | grep -c ':2379, false') = 3 ]";
-    [&first, &stale, &recreated].into_iter().for_each(|it| drop(it.wait_for(three_voters)));
+    let [mut first, stale, recreated] = [1, 2, 3].map(|number| start_member(&place, &key, number));
+    [&first, &stale, &recreated].into_iter().for_each(|it| drop(it.wait_for(THREE_VOTERS)));
     let old_id = first.wait_for("etcdctl member list | grep m3 | cut -d, -f1 | grep .");
 
     // Only the first machine keeps this write. The other two would be a majority without it.
@@ -123,8 +124,26 @@ fn a_recreated_member_rejoins_and_never_votes_without_its_data() {
     recreated.ask("[ ! -e /var/lib/etcd/identity ]");
 
     first.ask("systemctl start etcd");
-    recreated.wait_for(&format!("{three_voters} && [ ! -e /var/lib/etcd/rejoining ]"));
+    recreated.wait_for(&format!("{THREE_VOTERS} && [ ! -e /var/lib/etcd/rejoining ]"));
     assert!(!recreated.wait_for("etcdctl member list").contains(old_id.trim()));
     first.power_cut();
     recreated.wait_for("etcdctl put later yes && etcdctl get acknowledged | grep -x yes");
+}
+
+#[test]
+fn a_member_that_is_recreated_before_the_last_one_has_started_rejoins() {
+    let Some(place) = place(3) else { return };
+    let key = place.new_key("key");
+    let late = start_member(&place, &key, 2);
+    // It responds to the third machine, but cannot ask it, and so keeps waiting while the others form the cluster.
+    late.wait_for(
+        "nft 'add table inet fault; add chain inet fault output { type filter hook output priority -10; }; \
+         add rule inet fault output ip daddr 10.99.0.3 tcp dport 2380 reject with tcp reset'",
+    );
+    let [_first, recreated] = [1, 3].map(|number| start_member(&place, &key, number));
+    recreated.wait_for("etcdctl put acknowledged yes");
+    recreated.ask("systemctl stop etcd; rm -r /var/lib/etcd; systemctl start etcd");
+    recreated.wait_for("journalctl -u etcd | grep 'rejoins as a new member'");
+    late.ask("[ ! -e /var/lib/etcd/identity ] && nft delete table inet fault");
+    recreated.wait_for(&format!("{THREE_VOTERS} && etcdctl get acknowledged | grep -x yes"));
 }
