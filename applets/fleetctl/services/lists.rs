@@ -82,6 +82,19 @@ pub fn state(service: &ServiceStatus) -> String {
     }
 }
 
+/// A service's state with its cause, if there is one.
+pub fn explained_state(service: &ServiceStatus) -> String {
+    let down = Vec::from_iter(service.down_machines().into_iter().map(|id| format!("{id:.8}")));
+    let cause = match (&service.waiting, &down[..], &service.failure) {
+        (Some(reason), ..) => reason.to_string(),
+        (None, [machine], _) => format!("machine {machine} is down"),
+        (None, [_, _, ..], _) => format!("{} machines are down", down.len()),
+        (None, [], Some(failure)) => format!("version {} failed: {}", failure.version, failure.reason),
+        (None, [], None) => return state(service),
+    };
+    format!("{} ({cause})", state(service))
+}
+
 /// Runs `fleetctl list-services`.
 pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error> {
     let (format, services) = (
@@ -106,9 +119,6 @@ pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error>
         return Ok(0);
     }
     print(format, ["SERVICE", "READY", "VERSION", "RESTARTS", "IMAGE", "PORTS", "STATE"], &services, |it| {
-        let failure =
-            || it.failure.as_ref().map(|it| format!(" (version {} failed: {})", it.version, it.reason));
-        let reason = it.waiting.as_ref().map(|reason| format!(" ({reason})")).or_else(failure);
         [
             it.name.to_string(),
             format!("{}/{}", it.ready, it.desired),
@@ -116,7 +126,7 @@ pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error>
             it.replicas.iter().map(|replica| u64::from(replica.restarts)).sum::<u64>().to_string(),
             image(&it.image),
             ports(it),
-            format!("{}{}", state(it), reason.unwrap_or_default()),
+            explained_state(it),
         ]
     });
     Ok(0)

@@ -1,6 +1,6 @@
 //! `fleetctl logs` and `events`: the journals of current and earlier replicas, from all machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
@@ -163,7 +163,8 @@ pub async fn events(remote: &Remote, selection: &Selection, args: &Events) -> Re
     let mut known: Option<BTreeMap<Name, String>> = None;
     let compare = |services: &[ServiceStatus]| {
         let describe = |it: &ServiceStatus| {
-            format!("{}, version {}, {}/{} replicas", lists::state(it), it.version, it.ready, it.desired)
+            let state = lists::explained_state(it);
+            format!("{state}, version {}, {}/{} replicas", it.version, it.ready, it.desired)
         };
         let current = BTreeMap::from_iter(services.iter().map(|it| (it.name.clone(), describe(it))));
         if let Some(before) = &known {
@@ -307,6 +308,11 @@ impl Reader<'_> {
                     is_complete = false;
                 }
             }
+        }
+        let down = BTreeSet::from_iter(services.iter().flat_map(ServiceStatus::down_machines));
+        for id in down.into_iter().filter(|id| machines.iter().all(|it| it.id != *id)) {
+            eprintln!("WARNING: cannot read the journal of machine {id:.8}, which is down");
+            is_complete = false;
         }
         all.sort_by_key(|it| it.time_unix_us);
         Ok((all, is_complete))

@@ -3,7 +3,7 @@
 use proa_fleet_model::exec::choose_unit;
 use proa_fleet_model::service::{name::Name, observation::Health, records::Phase, status::ServiceStatus};
 
-use super::{Error, Remote, Selection, compose, message, replica_unit, statuses, units};
+use super::{Error, Remote, Selection, compose, lists, message, replica_unit, statuses, units};
 
 /// The project of the options or of the working directory. Without options, there need not be one.
 pub fn name(selection: &Selection) -> Result<Option<Name>, Error> {
@@ -112,7 +112,12 @@ pub async fn running_unit(
         None => replica_unit(remote, word).await,
     };
     let unit = choose_unit(replica.as_ref().unwrap_or(word), &states).map(str::to_owned);
-    unit.ok_or_else(|| {
-        message(format!("no running service or unit is named {word}; run fleetctl list-units"))
-    })
+    if let Some(unit) = unit {
+        return Ok(unit);
+    }
+    let services = statuses(remote, Some(word)).await.unwrap_or_default();
+    Err(message(match services.iter().find(|it| it.name.as_str() == word) {
+        Some(service) => format!("{word} has no running replica; it is {}", lists::explained_state(service)),
+        None => format!("no running service or unit is named {word}; run fleetctl list-units"),
+    }))
 }

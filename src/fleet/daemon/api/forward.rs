@@ -110,5 +110,10 @@ pub(super) fn pass_through(answer: Response<Incoming>) -> Response<Body> {
 /// The machine to ask about a unit: one that is alive.
 fn holder(cluster: &Cluster, name: &UnitName) -> Result<MachineId, ApiError> {
     let mut machines = cluster.machines_of(name).filter(|machine| cluster.machines().contains_key(machine));
-    machines.next().ok_or_else(|| ApiError::new(404, format!("unit {name} is not scheduled on any machine")))
+    machines.next().ok_or_else(|| match cluster.machines_of(name).next() {
+        Some(machine) => {
+            ApiError::new(404, format!("unit {name} is on machine {}, which is down", machine.short()))
+        }
+        None => ApiError::new(404, format!("unit {name} is not scheduled on any machine")),
+    })
 }

@@ -136,17 +136,30 @@ pub struct ReplicaStatus {
     pub readiness: Option<bool>,
     /// The number of automatic restarts since its machine booted.
     pub restarts: u32,
+    /// Whether its machine has left the cluster, or is unreachable. In the second case, `health` is out of date.
+    #[serde(default, rename = "machineDown", skip_serializing_if = "super::is_default")]
+    pub is_machine_down: bool,
+}
+
+impl ServiceStatus {
+    /// The IDs of the machines that are down and have one of its replicas, other than a completed one.
+    pub fn down_machines(&self) -> BTreeSet<&str> {
+        let affected = self.replicas.iter().filter(|it| it.is_machine_down && it.phase != Phase::Completed);
+        affected.map(|it| it.machine.as_str()).collect()
+    }
 }
 
 impl ReplicaStatus {
     /// Whether it is healthy or has completed.
     pub fn is_ready(&self) -> bool {
-        self.phase == Phase::Completed || (self.phase != Phase::Preparing && self.health.is_ready())
+        self.phase == Phase::Completed
+            || (self.phase != Phase::Preparing && self.health.is_ready() && !self.is_machine_down)
     }
 
     /// Its condition in a word or two.
     pub fn summary(&self) -> &'static str {
         match (self.phase, self.health) {
+            (phase, _) if self.is_machine_down && phase != Phase::Completed => "machine down",
             (Phase::Stopping, _) => "stopping",
             (_, Health::Failed) => "failed",
             (_, Health::Pulling) => "pulling its image",
@@ -190,14 +203,17 @@ pub fn services(cluster: &Cluster, now_unix_s: u64) -> Vec<ServiceStatus> {
 fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u64) -> Option<ServiceStatus> {
     let catalog = cluster.catalog();
     let spec = &catalog.target(name)?.spec;
-    let counts = |it: &Replica| !spec.global || cluster.machines().contains_key(&it.machine);
+    let is_down =
+        |it: &Replica| !cluster.machines().contains_key(&it.machine) || cluster.is_unreachable(it.machine);
+    let counts = |it: &Replica| !spec.global || !is_down(it);
     let replicas = catalog.replicas_of(name).filter(|(_, it)| counts(it)).map(|(number, replica)| {
         let (unit, Replica { version, phase, machine, .. }) = (unit_name(name, number), *replica);
         let seen = Observation::of(cluster, &unit, machine);
         let (health, restarts) = (seen.health, seen.restarts());
         let name = spec.stateful.then(|| stateful::replica_name(name, replica.slot));
+        let is_machine_down = is_down(replica);
         let (machine, readiness) = (machine.to_string(), seen.readiness());
-        ReplicaStatus { unit, name, machine, version, phase, health, readiness, restarts }
+        ReplicaStatus { unit, name, machine, version, phase, health, readiness, restarts, is_machine_down }
     });
     let replicas: Vec<ReplicaStatus> = replicas.collect();
     let machines: BTreeSet<&String> = replicas.iter().map(|it| &it.machine).collect();

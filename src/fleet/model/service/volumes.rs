@@ -239,8 +239,10 @@ impl<'a> Group<'a> {
         }
         if !cluster.machines().contains_key(&first.machine) {
             return Err(format!(
-                "its {}, which is down; to start it elsewhere without that data, run {}",
+                "its {}, which is down; start that machine, restore the data with proactl backup restore --lost \
+                 {}, or start without it with {}",
                 located(first),
+                first.machine.short(),
                 service.abandon_command()
             ));
         }

@@ -73,8 +73,8 @@ impl Site {
             match location {
                 Location::On(machines) if !machines.iter().any(is_up) => {
                     return Err(format!(
-                        "its volume {source} is on {}, which is down; to start it elsewhere without that data, run \
-                         {}",
+                        "its volume {source} is on {}, which is down; start that machine, or start without the data \
+                         with {}",
                         list(&machines),
                         service.abandon_command()
                     ));

@@ -1,7 +1,7 @@
 //! The replacement of replicas whose machine is unreachable but still has its lease.
 
 use proa_fleet_model::registry::DesiredState;
-use proa_fleet_model::service::spec::Spec;
+use proa_fleet_model::service::{spec::Spec, status::State};
 
 use super::simulation::{Simulation, service, volume, web};
 
@@ -57,6 +57,20 @@ fn only_replicas_that_may_overlap_are_replaced_early() {
         [2, 3].into_iter().for_each(|voter| world.store.vote(voter, &[1], 2));
         (0..3).for_each(|_| tick_without_first(&mut world));
         assert_eq!((world.store.places() != before, others(&world).len()), (want, want.into()), "{name}");
+    }
+}
+
+#[test]
+fn a_replica_on_an_unreachable_machine_is_not_reported_as_ready() {
+    let mut world = Simulation::new(3);
+    world.deploy(&[("s-db", service("a", 1, |it| it.volumes = [volume("s_data")].into()))]);
+    for (suspects, want) in
+        [(&[1][..], (State::Degraded, 0, "machine down")), (&[], (State::Running, 1, "healthy"))]
+    {
+        [2, 3].into_iter().for_each(|voter| world.store.vote(voter, suspects, 2));
+        let status = world.status("s-db");
+        assert_eq!((status.state, status.ready, status.replicas[0].summary()), want);
+        assert_eq!(status.down_machines().len(), suspects.len());
     }
 }
 
