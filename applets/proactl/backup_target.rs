@@ -227,6 +227,7 @@ fn state(record: &Record, now_unix_s: u64) -> &'static str {
         Record { check_error: Some(_), .. } => "unreadable",
         _ if !record.has_content() => "excluded",
         _ if record.is_overdue(now_unix_s) => "overdue",
+        Record { is_machine_down: true, .. } => "machine-down",
         Record { attempts: 1.., .. } => "running",
         Record { saved_unix_s: None, .. } => "pending",
         _ => "ok",

@@ -41,8 +41,14 @@ const RETENTION_S: u64 = 7 * 86_400;
 const MAX_MESSAGE_BYTES: usize = 3500;
 const MAX_LINE_CHARACTERS: usize = 700;
 /// Findings that an operator's own work causes, and that need no call.
-const SILENT: [&str; 5] =
-    ["no-backup-target", "unencrypted-machine", "unfinished-recovery", "unfinished-rotation", "version-skew"];
+const SILENT: [&str; 6] = [
+    "backup-on-same-machine",
+    "no-backup-target",
+    "unencrypted-machine",
+    "unfinished-recovery",
+    "unfinished-rotation",
+    "version-skew",
+];
 
 /// The receivers. The URLs are credentials.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

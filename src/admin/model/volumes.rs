@@ -111,8 +111,13 @@ impl Destination {
     }
 
     /// Its line in a plan.
-    pub fn describe(&self, machine: &str) -> String {
+    pub fn describe(&self, machine: &str, volumes: &[Listed]) -> String {
         match self.item.from {
+            Some(from) if volumes.iter().any(|it| it.machine == from && !it.available) => format!(
+                "Recreate the volume {} on {machine}. If machine {} returns, its copy goes to its trash.",
+                self.name,
+                from.short()
+            ),
             Some(_) => {
                 format!("Replace the data of {} on {machine}. The current data goes to the trash.", self.name)
             }

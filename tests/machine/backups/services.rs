@@ -66,7 +66,17 @@ fn a_service_is_restored_as_of_a_time_as_a_copy_and_after_the_loss_of_its_machin
     operator.expect_error(&restore, "is running");
     site.machines[index].power_cut();
     let operator = &site.operator;
+    // The machine still has its lease.
+    let plan = operator.run(&format!("{restore} --dry-run"));
+    let (successor, lost) = (4 - index, index + 1);
+    let line = format!("shop_data on proa-0000000{successor}. If machine 0000000{lost} returns");
+    assert!(plan.contains(&line), "{plan}");
     operator.wait_for("fleetctl list-volumes", &["machine-down"]);
+    operator.expect("proactl backup status", "machine-down");
+    operator.wait_for("fleetctl list-services", &[&format!("restore --lost 0000000{lost}")]);
+    operator.expect_error("fleetctl exec shop-db true", "which is down");
+    operator
+        .expect_error("fleetctl logs shop-db", &format!("journal of machine 0000000{lost}, which is down"));
     operator.expect_error("proactl backup restore -y shop-db", "choose another with --to");
     operator.expect(&restore, "The backup is from");
     assert_eq!(operator.wait_for(STATE, &["second second"]), "second second /cache: /data/tmp:");

@@ -88,9 +88,7 @@ pub async fn set(cluster: &Cluster, setup: Setup) -> Result {
     ));
     say("Keep the cluster key and the target's credentials outside the cluster: a restore needs both.");
     if is_machine {
-        say(
-            "A machine's directory does not protect that machine's own volumes, unless it is on another disk.",
-        );
+        say("A machine's directory does not protect that machine's own volumes against its loss.");
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Restores from a target. Volumes arrive by the cluster's import operation, so a failure leaves the current data.
 
+use std::time::Duration;
+
 use proa_admin_model::backup::{Archive, Export, Manifest};
 use proa_admin_model::config::Change;
 use proa_admin_model::inventory::{self, Machine};
@@ -10,7 +12,7 @@ use proa_admin_model::restic::target::Target;
 use proa_admin_model::restic::{
     CATALOG_FILE, CLUSTER, FORMAT, VOLUME_FILE, destination, settings_file, time,
 };
-use proa_admin_model::volumes::plain_destination;
+use proa_admin_model::{route::Route, volumes::plain_destination};
 use proa_key::ClusterKey;
 use proa_volume_model::backup::Method;
 use serde::de::DeserializeOwned;
@@ -19,7 +21,10 @@ use super::call;
 use crate::recovery::{self, Restore};
 use crate::volumes::import::{self, Part};
 use crate::wire::{self, Temporary};
-use crate::{Cluster, Consent, Result, now_unix_ms, observe, random_id, say, volumes};
+use crate::{Cluster, Consent, Result, now_unix_ms, observe, random_id, retry, say, volumes};
+
+/// Three times the default lease of a machine.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The backups at one target, up to one time.
 pub struct Backups<'a> {
@@ -56,6 +61,24 @@ pub enum Afterwards {
     Continue,
     /// The cluster has no target, because the original still uses it.
     Stop,
+}
+
+/// Waits until a machine that has only just failed has left the cluster. One that responds is not waited for.
+async fn wait_for_lease(cluster: &Cluster, machine: Option<&Machine>) -> Result {
+    let Some(machine) = machine else { return Ok(()) };
+    let has_left = || async {
+        match cluster.view().await?.machines.iter().any(|it| it.id == machine.id) {
+            true => {
+                Err(format!("{} is running but its API is unreachable; power it off", machine.name).into())
+            }
+            false => Ok(()),
+        }
+    };
+    if has_left().await.is_ok() || cluster.on(machine).open(Route::Ping, "").await.is_ok() {
+        return Ok(());
+    }
+    say(format!("{} does not respond; waiting for its lease to expire", machine.name));
+    retry(LEASE_TIMEOUT, has_left).await
 }
 
 impl<'a> Backups<'a> {
@@ -158,7 +181,12 @@ impl<'a> Backups<'a> {
         (into, to): (Into<'_>, Option<&Machine>),
         consent: Consent,
     ) -> Result {
-        let (listed, machines) = (volumes::list(self.cluster).await?, self.cluster.machines().await?);
+        let (machines, settings) =
+            (self.cluster.machines().await?, super::overview(self.cluster).await?.settings);
+        if let Subject::LostMachine(name) = subject {
+            wait_for_lease(self.cluster, destination::find(&machines, name)).await?;
+        }
+        let listed = volumes::list(self.cluster).await?;
         let up = self.cluster.view().await?.machines;
         let up = Vec::from_iter(machines.iter().filter(|it| up.iter().any(|up| up.id == it.id)).cloned());
         let selected = match subject {
@@ -173,7 +201,8 @@ impl<'a> Backups<'a> {
                 format!("--volume needs one volume to restore; specify one of {}", names.join(", ")).into()
             );
         }
-        let (mut placer, mut parts, mut skipped) = (destination::Placer::new(&listed, &up), Vec::new(), 0);
+        let mut placer = destination::Placer::new(&listed, &up, settings.as_ref());
+        let (mut parts, mut skipped) = (Vec::new(), 0);
         for (repository, record) in &selected {
             let planned = match self.export(repository, record).await? {
                 Ok(export) => {
@@ -214,6 +243,14 @@ impl<'a> Backups<'a> {
         }
         if parts.is_empty() {
             return Err("there is nothing to restore".into());
+        }
+        for (part, machine) in &parts {
+            if settings.as_ref().is_some_and(|it| it.is_on(&machine.id)) {
+                eprintln!(
+                    "warning: {} will be on {} with its backups; use another machine or backup target for it",
+                    part.destination.name, machine.name
+                );
+            }
         }
         import::run_all(self.cluster, parts, &listed, consent).await?;
         if skipped == 0 {

@@ -144,10 +144,10 @@ impl Import {
         Ok(Self { planned: Planned::check(cluster, Kind::Import, machine, items).await?, parts })
     }
 
-    fn describe(&self) -> impl Iterator<Item = String> {
-        let lines = self.parts.iter().map(|it| {
+    fn describe(&self, volumes: &[Volume]) -> impl Iterator<Item = String> {
+        let lines = self.parts.iter().map(move |it| {
             let origin = it.origin.as_ref().map(restic::describe).unwrap_or_default();
-            it.destination.describe(&self.planned.target.name) + &origin
+            it.destination.describe(&self.planned.target.name, volumes) + &origin
         });
         lines.chain(self.planned.describe("while its data is replaced"))
     }
@@ -262,7 +262,8 @@ pub(crate) async fn run_all(
     for (parts, machine) in group(parts, volumes) {
         imports.push(Import::check(cluster, parts, machine).await?);
     }
-    if consent.approves(&cluster.context, &imports.iter().flat_map(Import::describe).collect::<Vec<_>>())? {
+    let plan = Vec::from_iter(imports.iter().flat_map(|it| it.describe(volumes)));
+    if consent.approves(&cluster.context, &plan)? {
         for import in &imports {
             import.run(cluster).await?;
             import.planned.wait_for_services(cluster).await?;

@@ -80,7 +80,10 @@ pub async fn restore(cluster: &Cluster, machines: &[Machine], words: &[String], 
         let (mut names, mut items) = (Vec::new(), Vec::new());
         for (_, entry) in entries.iter().filter(|(it, _)| it.id == machine.id) {
             let destination = Destination::of_trash(name(entry), entry, machine, &volumes);
-            plan.extend([format!("Restore {}.", describe(entry)), destination.describe(&machine.name)]);
+            plan.extend([
+                format!("Restore {}.", describe(entry)),
+                destination.describe(&machine.name, &volumes),
+            ]);
             items.push(Item { trash: Some(entry.id.clone()), ..destination.item });
             names.push(destination.name);
         }

@@ -138,6 +138,6 @@ pub async fn overview(daemon: &Daemon) -> Result<Overview> {
     };
     let mut records =
         plan::complete(stored, &plan::groups(&cluster), &settings.clone().unwrap_or_default(), now_unix_s);
-    destination::add_unsuitable(&mut records, &cluster);
+    destination::add_outages(&mut records, &cluster);
     Ok(Overview { settings, records, unreported: plan::unreported(&inventory::list(&cluster)), now_unix_s })
 }

@@ -105,6 +105,14 @@ impl Session {
         if let (Err(error), Some(line)) = (&mut finished.result, system::read(&log).lines().last()) {
             error.message = format!("{}; {}", line.trim().trim_end_matches('.'), error.message);
         }
+        if let (Err(error), Location::Machine { machine, .. }) =
+            (&mut finished.result, &self.access.target.location)
+            && error.message.contains("unable to start the sftp session")
+        {
+            let cause = error.message.split("; ").next().unwrap_or_default().trim_start_matches("restic: ");
+            error.message =
+                format!("cannot open the backups on machine {machine:.8}, which may be down: {cause}");
+        }
         // It exists only for an SFTP server.
         let _ = std::fs::remove_file(log);
         finished

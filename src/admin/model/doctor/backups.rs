@@ -8,9 +8,9 @@ use crate::restic::records::{Overview, Record};
 
 pub(super) fn check(overview: &Overview, findings: &mut Findings) {
     let current = || overview.records.values().filter(|it| it.is_current);
-    if overview.settings.is_none() {
-        let exposed = current().filter(|it| it.has_content() && !it.volume.users.is_empty());
-        if let Some(names) = list(exposed.map(Record::name)) {
+    let in_use = || current().filter(|it| it.has_content() && !it.volume.users.is_empty());
+    let Some(settings) = &overview.settings else {
+        if let Some(names) = list(in_use().map(Record::name)) {
             findings.warning(
                 "no-backup-target",
                 format!("the data of {names} has only one copy, because the cluster has no backup target"),
@@ -18,6 +18,15 @@ pub(super) fn check(overview: &Overview, findings: &mut Findings) {
             );
         }
         return;
+    };
+    // A global service has a copy on every machine, which cannot be moved.
+    let exposed = in_use().filter(|it| !it.volume.per_machine && settings.is_on(&it.volume.machine));
+    if let Some(names) = list(exposed.map(Record::name)) {
+        findings.warning(
+            "backup-on-same-machine",
+            format!("the data of {names} is on the same machine as its backups, {}", settings.location),
+            "move it with proactl volume move, or set a target outside the cluster",
+        );
     }
     for (error, names) in by_error(current(), |it| &it.error) {
         let remedy =

@@ -106,12 +106,15 @@ fn a_backup_is_a_finding_once_it_has_failed_or_is_overdue() {
             Record { is_current: true, every_s: DAY, saved_unix_s: Some(NOW - DAY), ..Record::default() };
         record.volume.users.push("shop-db".into());
         change(&mut record);
-        let (settings, records) = (has_target.then(Settings::default), [("volumes/a".into(), record)].into());
+        let settings = Settings { location: "abcd1234:/srv/backups".into(), ..Settings::default() };
+        let (settings, records) = (has_target.then_some(settings), [("volumes/a".into(), record)].into());
         move |it: &mut Observation, _: &mut View| {
             it.backups = Some(Overview { settings, records, now_unix_s: NOW, ..Overview::default() });
         }
     };
     check("", with(true, |_| {}));
+    check("", with(true, |it| it.volume.machine = "abcd9999ff".into()));
+    check("backup-on-same-machine", with(true, |it| it.volume.machine = "abcd1234ff".into()));
     check("no-backup-target", with(false, |_| {}));
     check("", with(false, |it| it.method = proa_volume_model::backup::Method::Excluded));
     check("", with(false, |it| it.volume.users.clear()));

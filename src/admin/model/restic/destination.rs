@@ -6,9 +6,19 @@ use proa_base::ids::MachineId;
 use proa_fleet_model::{cluster::Cluster, service::backup::can_run_on};
 use proa_volume_model::{backup::Method, disk::State, inventory::Volume};
 
-use super::records::{Record, Records};
+use super::records::{Record, Records, Settings};
 use crate::volumes::{Destination, successors};
 use crate::{backup::Export, inventory::Machine};
+
+fn is_named(id: &str, host: &str, name: &str) -> bool {
+    let prefix = name.trim_end_matches('.');
+    !prefix.is_empty() && (id.starts_with(prefix) || host == name)
+}
+
+/// The machine with this host name, address or start of an ID.
+pub fn find<'a>(machines: &'a [Machine], name: &str) -> Option<&'a Machine> {
+    machines.iter().find(|it| is_named(&it.id, &it.name, name) || it.address == name)
+}
 
 /// The repositories of the volumes that services await from a machine that is not `up`.
 ///
@@ -20,9 +30,7 @@ pub fn lost(
     up: &[Machine],
     name: &str,
 ) -> Result<Vec<(String, Record)>, String> {
-    let prefix = name.trim_end_matches('.');
-    let matches = |id: &str, host: &str| !prefix.is_empty() && (id.starts_with(prefix) || host == name);
-    if let Some(machine) = up.iter().find(|it| matches(&it.id, &it.name) || it.address == name) {
+    if let Some(machine) = find(up, name) {
         return Err(format!(
             "{} is running; to replace its data, restore its services by name",
             machine.name
@@ -33,8 +41,9 @@ pub fn lost(
             |it: &&Volume| it.name == record.volume.id && it.machine.to_string() == record.volume.machine;
         volumes.iter().filter(same).any(|it| !it.users.is_empty() && !it.per_machine && it.is_current())
     };
-    let own =
-        records.iter().filter(|(_, it)| matches(&it.volume.machine, &it.machine_name) && is_awaited(it));
+    let own = records
+        .iter()
+        .filter(|(_, it)| is_named(&it.volume.machine, &it.machine_name, name) && is_awaited(it));
     let own: Vec<(String, Record)> = own.map(|(path, it)| (path.clone(), it.clone())).collect();
     match BTreeSet::from_iter(own.iter().map(|(_, it)| &it.volume.machine)).len() {
         0 => Err(format!("no service waits for a volume of a machine {name:?}; see proactl backup status")),
@@ -47,14 +56,15 @@ pub fn lost(
 pub struct Placer<'a> {
     volumes: &'a [Volume],
     up: &'a [Machine],
+    settings: Option<&'a Settings>,
     /// The previous machine, the users and the new machine of each volume so far.
     chosen: Vec<(String, Vec<String>, &'a Machine)>,
 }
 
 impl<'a> Placer<'a> {
-    /// A placer for a cluster with these volumes and running machines.
-    pub fn new(volumes: &'a [Volume], up: &'a [Machine]) -> Self {
-        Self { volumes, up, chosen: Vec::new() }
+    /// A placer for a cluster with these volumes, running machines and backup target.
+    pub fn new(volumes: &'a [Volume], up: &'a [Machine], settings: Option<&'a Settings>) -> Self {
+        Self { volumes, up, settings, chosen: Vec::new() }
     }
 
     /// Whether a running machine has the volume's current data.
@@ -64,6 +74,7 @@ impl<'a> Placer<'a> {
     }
 
     /// The volume's own machine. If it has none, or that is down and it `may_move`, the most similar other one.
+    /// The machine that has the backups comes last.
     ///
     /// # Errors
     /// No machine is suitable.
@@ -100,8 +111,11 @@ impl<'a> Placer<'a> {
             .filter(|it| !is_taken(it) && !record.unsuitable.contains(&it.id))
             .cloned()
             .collect();
-        let similar = || find(&successors(std::slice::from_ref(old), &free).get(&old.id)?.id);
-        let machine = own.or(sibling).or_else(similar).ok_or_else(|| {
+        let (exposed, safe): (Vec<Machine>, Vec<Machine>) =
+            free.into_iter().partition(|it| self.settings.is_some_and(|target| target.is_on(&it.id)));
+        let similar = |all: &[Machine]| find(&successors(std::slice::from_ref(old), all).get(&old.id)?.id);
+        let machine = own.or(sibling).or_else(|| similar(&safe)).or_else(|| similar(&exposed));
+        let machine = machine.ok_or_else(|| {
             format!("no machine can run {} with {name}: each has a replica already, or fails its constraints; add a suitable machine", users.join(", "))
         })?;
         self.chosen.push((old.id.clone(), users.clone(), machine));
@@ -109,14 +123,16 @@ impl<'a> Placer<'a> {
     }
 }
 
-/// Sets [`Record::unsuitable`].
-pub fn add_unsuitable(records: &mut Records, cluster: &Cluster) {
+/// Sets [`Record::is_machine_down`] and [`Record::unsuitable`].
+pub fn add_outages(records: &mut Records, cluster: &Cluster) {
     for record in records.values_mut() {
         let is_lost = record.volume.machine.parse().is_ok_and(|it| !cluster.machines().contains_key(&it));
         let is_unsuitable =
             |id: &&MachineId| record.volume.users.iter().any(|it| !can_run_on(cluster, it, **id));
         let all = cluster.machines().keys().filter(|_| is_lost && record.is_current).filter(is_unsuitable);
         record.unsuitable = all.map(ToString::to_string).collect();
+        record.is_machine_down = record.is_current
+            && (is_lost || record.volume.machine.parse().is_ok_and(|it| cluster.is_unreachable(it)));
     }
 }
 

@@ -6,7 +6,7 @@ use proa_base::secret::SecretBytes;
 use proa_volume_model::{backup::Method, marker::Marker, source};
 use serde::{Deserialize, Serialize};
 
-use super::history::Retention;
+use super::{history::Retention, target::Location};
 use crate::{inventory::Machine, keys::WrappingKeys, volumes::Volume};
 
 /// The age of a new volume at its first backup, by which its service has usually initialized it.
@@ -39,6 +39,13 @@ pub struct Settings {
     pub keep: Retention,
 }
 
+impl Settings {
+    /// Whether the target is a directory of the machine with this ID, which then does not protect its own volumes.
+    pub fn is_on(&self, id: &str) -> bool {
+        matches!(self.location.parse(), Ok(Location::Machine { machine, .. }) if id.starts_with(&machine))
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         let (id, location, keep) = Default::default();
@@ -63,6 +70,9 @@ pub struct Record {
     pub method: Method,
     /// Whether the volume still exists. This is derived when the record is read.
     pub is_current: bool,
+    /// Whether its machine is down, so that no backup can be made. This is derived too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_machine_down: bool,
     /// If its machine is down, the IDs of those that its services cannot run on. This is derived too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unsuitable: Vec<String>,

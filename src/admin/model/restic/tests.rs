@@ -288,3 +288,35 @@ fn a_project_includes_its_removed_volumes() {
     let selected = super::records::select(&all, "shop").unwrap();
     assert_eq!(selected.iter().map(|(path, _)| path.as_str()).collect::<Vec<_>>(), ["kept", "removed"]);
 }
+
+#[test]
+fn a_lost_volume_goes_to_the_machine_with_the_backups_only_if_no_other_is_suitable() {
+    use super::{destination::Placer, records::Settings};
+    use crate::{backup::Export, inventory::Machine, volumes::Destination};
+    let [lost, up @ ..] = ["1", "2", "3"].map(|it| Machine { id: it.repeat(32), ..Machine::default() });
+    let export = Export {
+        volume: Default::default(),
+        machine: lost,
+        archive: None,
+        markers: Vec::new(),
+        origin: None,
+    };
+    #[rustfmt::skip]
+    let cases = [
+        ("sftp:u@22222222:/srv", None,    0),
+        ("22222222:/srv",        None,    1),
+        ("33333333:/srv",        None,    0),
+        ("22222222:/srv",        Some(1), 0),
+    ];
+    for (location, unsuitable, want) in cases {
+        let settings = Settings { location: location.into(), ..Settings::default() };
+        let unsuitable = Vec::from_iter(unsuitable.map(|index: usize| up[index].id.clone()));
+        let (record, mut placer) =
+            (Record { unsuitable, ..Record::default() }, Placer::new(&[], &up, Some(&settings)));
+        assert_eq!(
+            placer.choose(&Destination::of(&export, &[]), (&export, &record), true),
+            Ok(&up[want]),
+            "{location}"
+        );
+    }
+}
