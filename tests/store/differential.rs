@@ -157,7 +157,8 @@ fn report(oracle: &Path, found: Found) -> String {
 #[test]
 fn every_answer_is_the_same_as_etcds() {
     let version = std::env::var("PROA_FUZZ_ORACLE").unwrap_or_else(|_| "3.4".to_owned());
-    let (oracle, bounds, sent) = (peer::oracle(&version), Bounds::read(&version), AtomicU64::new(0));
+    let (oracle, bounds, sent) =
+        (proa_test_support::etcd::debian(&version).join("etcd"), Bounds::read(&version), AtomicU64::new(0));
     println!("differential: PROA_FUZZ_SEED={} PROA_FUZZ_PAIRS={}", bounds.seed, bounds.pairs);
     let begun = Instant::now();
     let outcomes: Vec<_> = std::thread::scope(|scope| {

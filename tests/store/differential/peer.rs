@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use crate::differential::v2::Http;
-use proa_test_support::etcd::{PATIENCE, debian, free_url, proa};
+use proa_test_support::etcd::{PATIENCE, free_url, proa};
 
 /// Small, so that big values and what does not fit are cheap to send.
 const MAX_REQUEST_BYTES: usize = 100_000;
@@ -136,9 +136,4 @@ impl Drop for Peer {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// The real etcd's program of a version, fetched when it is not there yet.
-pub fn oracle(version: &str) -> PathBuf {
-    debian(version).join("etcd")
 }
