@@ -49,7 +49,7 @@ release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
 # An emulated machine needs a CPU of its own.
 machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
 # buildroot/commit.rs would find the same value, but cause a link of several minutes in every new clone.
-sources := $(shell sed 1d buildroot/sources.txt)
+sources := $(shell grep '^[.A-Za-z]' buildroot/sources.txt)
 commit := $(or $(shell git log -1 --abbrev=12 --format=%h -- $(sources) 2>/dev/null),unknown)
 changes := $(shell git status --porcelain -- $(sources) 2>/dev/null)
 export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
