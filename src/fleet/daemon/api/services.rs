@@ -219,7 +219,8 @@ impl Api {
         let shared = ["secrets", "orders"].map(|kind| format!("{PREFIX}{kind}/"));
         let places: Vec<Place> = own.into_iter().chain(shared).map(Place::Under).collect();
         let mut excerpt = self.read(&places).await?;
-        if excerpt.cluster.catalog().versions.values().any(|version| version.spec.global) {
+        // Any machine's record may have a vote that a replica's machine is unreachable.
+        if !excerpt.cluster.catalog().replicas.is_empty() {
             self.read_more(&mut excerpt, &[Place::all("machines")]).await?;
         }
         Ok(excerpt.cluster)
