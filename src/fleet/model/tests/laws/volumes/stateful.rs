@@ -219,7 +219,11 @@ fn a_deployment_repairs_a_broken_replica_first_and_waits_for_a_lost_one() {
     assert_eq!(world.awaited(1), "");
     world.power_off(2);
     assert_eq!((world.roll(database("c", 3)), world.simulation.healthy()), (2, "1:b 3:b".into()));
-    assert!(world.waiting().ends_with("run fleetctl replace s-db-2"), "{}", world.waiting());
+    assert!(
+        world.waiting().ends_with("or start without it with fleetctl replace s-db-2"),
+        "{}",
+        world.waiting()
+    );
     assert_eq!(world.awaited(1), "s-db-2");
     world.connect(2);
     assert_eq!((world.lowest(), world.simulation.healthy()), (2, "1:c 2:c 3:c".into()));
