@@ -131,8 +131,8 @@ pub fn add_outages(records: &mut Records, cluster: &Cluster) {
             |id: &&MachineId| record.volume.users.iter().any(|it| !can_run_on(cluster, it, **id));
         let all = cluster.machines().keys().filter(|_| is_lost && record.is_current).filter(is_unsuitable);
         record.unsuitable = all.map(ToString::to_string).collect();
-        record.is_machine_down = record.is_current
-            && (is_lost || record.volume.machine.parse().is_ok_and(|it| cluster.is_unreachable(it)));
+        record.is_machine_down =
+            record.is_current && record.volume.machine.parse().is_ok_and(|it| cluster.is_down(it));
     }
 }
 

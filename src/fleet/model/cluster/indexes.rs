@@ -96,6 +96,11 @@ impl Cluster {
         self.indexes.votes.get(&machine).is_some_and(has_quorum)
     }
 
+    /// Whether a machine has no lease, or is unreachable.
+    pub fn is_down(&self, machine: MachineId) -> bool {
+        !self.machines().contains_key(&machine) || self.is_unreachable(machine)
+    }
+
     /// Bodies that no unit and no machine refers to, each with its revision.
     pub fn unused_bodies(&self) -> impl Iterator<Item = (UnitHash, Revision)> {
         self.indexes.unused.iter().map(|hash| (*hash, self.bodies[hash].mod_revision))

@@ -203,15 +203,13 @@ pub fn services(cluster: &Cluster, now_unix_s: u64) -> Vec<ServiceStatus> {
 fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u64) -> Option<ServiceStatus> {
     let catalog = cluster.catalog();
     let spec = &catalog.target(name)?.spec;
-    let is_down =
-        |it: &Replica| !cluster.machines().contains_key(&it.machine) || cluster.is_unreachable(it.machine);
-    let counts = |it: &Replica| !spec.global || !is_down(it);
+    let counts = |it: &Replica| !spec.global || !cluster.is_down(it.machine);
     let replicas = catalog.replicas_of(name).filter(|(_, it)| counts(it)).map(|(number, replica)| {
         let (unit, Replica { version, phase, machine, .. }) = (unit_name(name, number), *replica);
         let seen = Observation::of(cluster, &unit, machine);
         let (health, restarts) = (seen.health, seen.restarts());
         let name = spec.stateful.then(|| stateful::replica_name(name, replica.slot));
-        let is_machine_down = is_down(replica);
+        let is_machine_down = cluster.is_down(machine);
         let (machine, readiness) = (machine.to_string(), seen.readiness());
         ReplicaStatus { unit, name, machine, version, phase, health, readiness, restarts, is_machine_down }
     });
