@@ -52,6 +52,7 @@ fn main(args: Vec<String>) -> ExitCode {
         }
         Some(_) | None => {}
     }
+    crate::memory::purge_in_background();
     match settle_here(&args, Path::new(FILE)) {
         Ok(settled) => proa_etcd_server::run(&Settled { protected: crate::protected::here(), ..settled }),
         Err(error) => proa_base::cli::fail("etcd", &error),

@@ -5,8 +5,9 @@
 
 use std::collections::VecDeque;
 
-/// The newest entries never expire. Source: etcd's `DefaultSnapshotCatchUpEntries`.
-const MIN_ENTRIES: u64 = 5_000;
+/// The newest entries, which stay for followers that are a little behind. Source: etcd's
+/// `DefaultSnapshotCatchUpEntries`.
+pub const CATCH_UP_ENTRIES: u64 = 5_000;
 /// One minute with the default heartbeat interval.
 const PERIOD_TICKS: u32 = 600;
 /// The periods for which an entry stays. They cover the reboot of a follower.
@@ -28,6 +29,6 @@ impl Expiry {
         }
         self.applied.push_back(applied);
         let old = if self.applied.len() > KEPT_PERIODS { self.applied.pop_front() } else { None };
-        old.map(|index| index.min(applied.saturating_sub(MIN_ENTRIES)))
+        old.map(|index| index.min(applied.saturating_sub(CATCH_UP_ENTRIES)))
     }
 }

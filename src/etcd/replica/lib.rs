@@ -35,6 +35,7 @@ mod withdraw;
 pub use cache::Position;
 pub use change::{BadConfChange, decode_conf_change, encode_conf_change};
 pub use config::{Config, Start, StartError};
+pub use expiry::CATCH_UP_ENTRIES;
 pub use founding::Founded;
 pub use input::{Broken, Dropped};
 pub use output::{Output, ProposeError, Role, SnapshotWanted, Standing, Write};

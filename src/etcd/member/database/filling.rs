@@ -30,8 +30,8 @@ pub fn fill<T, E: From<DatabaseError>>(
 ) -> Result<(Database, T), E> {
     let options = DatabaseOptions::default();
     let database = Database::open(path, options.clone())?;
-    let files =
-        Files { open: &database.open, options: options.build_for_new_files(), count: AtomicU32::new(0) };
+    let options = options.build_for_new_files(&database.open.blocks.handle());
+    let files = Files { open: &database.open, options, count: AtomicU32::new(0) };
     let given = thread::scope(|scope| {
         let (full, portions) = sync_channel::<Portion>(0);
         let files = &files;

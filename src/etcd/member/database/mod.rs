@@ -20,6 +20,7 @@
 //!    received), `<path>.new` (complete, waits to replace), `<path>.old` and
 //!    `<path>.copy` (what is being sent). Nothing else may use these names.
 
+mod block_cache;
 mod cache;
 mod error;
 mod filling;
@@ -47,6 +48,7 @@ use rocksdb::{DB, FlushOptions, WriteBatch, WriteOptions, properties};
 use crate::lock;
 use crate::log::disk::{Disk as _, Files};
 use crate::metrics::METRICS;
+use block_cache::BlockCache;
 #[cfg(test)]
 pub(crate) use cache::CachedView;
 pub(crate) use cache::{CacheOptions, Cached};
@@ -74,6 +76,7 @@ struct Open {
     db: DB,
     path: PathBuf,
     options: DatabaseOptions,
+    blocks: BlockCache,
     /// As they were last reckoned.
     buffers: Mutex<Buffers>,
 }
@@ -96,12 +99,12 @@ impl Database {
     pub fn open(path: &Path, options: DatabaseOptions) -> Result<Self, DatabaseError> {
         replace::finish(path)?;
         let free_bytes = free_bytes(path);
-        let db = DB::open(&options.build(free_bytes), path).map_err(|error| DatabaseError::Open {
-            path: path.to_path_buf(),
-            message: error.into_string(),
+        let blocks = BlockCache::new(options.block_cache_bytes);
+        let db = DB::open(&options.build(free_bytes, &blocks.handle()), path).map_err(|error| {
+            DatabaseError::Open { path: path.to_path_buf(), message: error.into_string() }
         })?;
         threads::stand_back();
-        Ok(Self { open: Arc::new(Open::new(db, path, options, free_bytes)) })
+        Ok(Self { open: Arc::new(Open::new(db, path, options, blocks, free_bytes)) })
     }
 
     /// What is in the files of the database in the folder `path`: nothing there is
@@ -112,12 +115,13 @@ impl Database {
     /// [`DatabaseError::Open`]: damaged, or changed by the other while it was opened.
     pub fn look(path: &Path) -> Result<DatabaseView, DatabaseError> {
         let options = DatabaseOptions::default();
-        let mut every_file_at_once = options.build(0);
+        let blocks = BlockCache::new(options.block_cache_bytes);
+        let mut every_file_at_once = options.build(0, &blocks.handle());
         every_file_at_once.set_max_open_files(-1);
         let db = DB::open_for_read_only(&every_file_at_once, path, false).map_err(|error| {
             DatabaseError::Open { path: path.to_path_buf(), message: error.into_string() }
         })?;
-        Ok(DatabaseView::new(Arc::new(Open::new(db, path, options, 0))))
+        Ok(DatabaseView::new(Arc::new(Open::new(db, path, options, blocks, 0))))
     }
 
     /// Writes all of `writes` or nothing. Readers see it at once; it is durable
@@ -257,9 +261,9 @@ impl std::fmt::Debug for Database {
 }
 
 impl Open {
-    fn new(db: DB, path: &Path, options: DatabaseOptions, free_bytes: u64) -> Self {
+    fn new(db: DB, path: &Path, options: DatabaseOptions, blocks: BlockCache, free_bytes: u64) -> Self {
         let buffers = Mutex::new(options.buffers(Stored::default(), free_bytes));
-        Self { db, path: path.to_path_buf(), options, buffers }
+        Self { db, path: path.to_path_buf(), options, blocks, buffers }
     }
 
     /// Has the buffers follow the size of the store and the room on its disk.

@@ -160,8 +160,8 @@ impl DatabaseOptions {
     }
 
     /// For a disk with so much free space.
-    pub(super) fn build(&self, free_bytes: u64) -> Options {
-        let mut options = self.build_for_new_files();
+    pub(super) fn build(&self, free_bytes: u64, cache: &Cache) -> Options {
+        let mut options = self.build_for_new_files(cache);
         let buffers = self.buffers(Stored::default(), free_bytes);
         options.set_level_zero_file_num_compaction_trigger(buffers.merge_at);
         options.set_level_zero_slowdown_writes_trigger(buffers.slow_at);
@@ -197,7 +197,7 @@ impl DatabaseOptions {
     }
 
     /// As [`Self::build`] for files that hold no deletions, where nobody needs to count them.
-    pub(super) fn build_for_new_files(&self) -> Options {
+    pub(super) fn build_for_new_files(&self, cache: &Cache) -> Options {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_paranoid_checks(true);
@@ -233,7 +233,7 @@ impl DatabaseOptions {
 
         let mut blocks = BlockBasedOptions::default();
         blocks.set_format_version(TABLE_FORMAT_VERSION);
-        blocks.set_block_cache(&Cache::new_lru_cache(self.block_cache_bytes));
+        blocks.set_block_cache(cache);
         // A read of one key takes a whole block from the file.
         blocks.set_block_size(4 << 10);
         // Reads that leave no blocks in the cache would read these from the file each time.

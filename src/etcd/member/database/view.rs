@@ -52,6 +52,7 @@ impl DatabaseView {
 
     /// An iterator at the first key of `from..end`.
     fn seek(&self, from: &[u8], end: &[u8], mut options: ReadOptions) -> Iter<'_> {
+        self.state.open.blocks.count_lookup();
         options.set_iterate_upper_bound(end);
         // The filters know user keys. A range over several must not ask them.
         let one_key = is_one_key(from, end);
@@ -101,6 +102,7 @@ impl DatabaseView {
             // dropped after it. Nobody else gets it.
             unsafe { std::mem::transmute::<Iter<'_>, Iter<'static>>(iter) }
         });
+        self.state.open.blocks.count_lookup();
         iter.seek(prefix);
         self.found_by(iter, is_whole)
     }
@@ -135,6 +137,7 @@ fn entry(key: &[u8], iter: &Iter<'_>) -> Entry {
 
 impl View for DatabaseView {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.state.open.blocks.count_lookup();
         self.state.open.survive("read", self.state.snapshot.get(key))
     }
 
@@ -171,6 +174,7 @@ impl StoredView for DatabaseView {
     }
 
     fn get_once(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.state.open.blocks.count_lookup();
         self.state.open.survive("read", self.state.snapshot.get_opt(key, without_block_cache()))
     }
 

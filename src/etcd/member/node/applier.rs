@@ -45,6 +45,8 @@ pub(super) enum ToApplier {
     Reads(u64, Vec<Waiter<()>>),
     /// Flush the database, for the log to be cut: room is short.
     Flush,
+    /// Release the memory that a quiet member does not need.
+    Trim,
     /// Make a copy of the state for a follower.
     Copy(SnapshotWanted),
     /// Replace the state by a snapshot.
@@ -152,6 +154,7 @@ impl<S: Storage> Applier<S> {
             ToApplier::Flush => {
                 self.flush();
             }
+            ToApplier::Trim => self.trim(),
             ToApplier::Copy(wanted) => self.copy(wanted),
             ToApplier::Install { staged, done } => self.install(staged, &done),
             ToApplier::Stop => return false,

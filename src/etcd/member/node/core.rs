@@ -38,6 +38,8 @@ use crate::peer::snapshot::Receiving;
 const MAX_TURN: usize = 4_096;
 /// Ticks between two tries to publish this member's name and URLs.
 const PUBLISH_TICKS: u64 = 10;
+/// Five minutes with the default heartbeat interval.
+const TRIM_TICKS: u64 = 3_000;
 /// Ticks a removed member goes on, so that the others hear of it.
 const FAREWELL_TICKS: u64 = 5;
 
@@ -339,6 +341,9 @@ impl Core {
             self.set_peers();
         }
         self.say_where();
+        if ticks.is_multiple_of(TRIM_TICKS) {
+            let _ = self.applier.send(ToApplier::Trim);
+        }
         if self.state.ticks % PUBLISH_TICKS == 1 {
             self.publish_myself();
         }

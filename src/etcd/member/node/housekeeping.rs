@@ -1,6 +1,7 @@
 //! What the applying thread does beside applying: it makes the database durable, so that
 //! the log can be cut, and clears away what compactions gave up.
 
+use proa_etcd_replica::CATCH_UP_ENTRIES;
 use proa_etcd_store::scrub;
 
 use super::applier::Applier;
@@ -28,6 +29,8 @@ const FLUSH_CLEARED: usize = 512;
 const MAX_UNCOMPACTED_BYTES: u64 = 32 << 20;
 /// Bytes of entries that stay for followers a little behind.
 const KEPT_BYTES: u64 = 8 << 20;
+/// Bytes of applied entries that are worth a periodic flush. An idle member writes no files.
+const TRIM_BYTES: u64 = 128 << 10;
 
 impl<S: Storage> Applier<S> {
     /// Flushes the database on another thread and lets the log be cut behind
@@ -38,6 +41,15 @@ impl<S: Storage> Applier<S> {
             return;
         }
         self.flush();
+    }
+
+    /// Empties the write buffer and evicts unused versions. With size limits alone, a quiet member would grow for
+    /// hours.
+    pub(super) fn trim(&mut self) {
+        self.database().expire();
+        if self.uncompacted_bytes >= TRIM_BYTES {
+            self.flush();
+        }
     }
 
     /// Begins a flush on another thread, unless one is on its way or the disk has no room for it.
@@ -56,9 +68,7 @@ impl<S: Storage> Applier<S> {
         self.uncompacted_bytes = 0;
         self.end_flush();
         let writer = self.writer.clone();
-        // Followers a little behind catch up from the log. Source: etcd keeps
-        // 5000 entries (DefaultSnapshotCatchUpEntries).
-        let keep = 5_000.min(self.snapshot_count).min(kept_by_size);
+        let keep = CATCH_UP_ENTRIES.min(self.snapshot_count).min(kept_by_size);
         let then = move |stored: Option<Vec<u8>>| {
             let flushed = stored.and_then(|stored| meta::decode_position(stored).ok());
             if let Some((position, _)) = flushed {

@@ -60,7 +60,7 @@ impl Seen {
     }
 }
 
-fn layout(data_dir: &Path) -> Result<Layout, NodeError> {
+pub(super) fn layout(data_dir: &Path) -> Result<Layout, NodeError> {
     let path = data_dir.to_owned();
     std::fs::read_dir(data_dir).map_err(|source| NodeError::Io { action: "read", path, source })?;
     let layout = Layout { disk: Files, root: data_dir.to_owned() };

@@ -167,6 +167,24 @@ async fn one_member_keeps_its_data_over_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_member_flushes_its_write_buffer_periodically() {
+    let mut cluster = Cluster::start(1, 10_000);
+    cluster.stop(0);
+    (cluster.configs[0].heartbeat_ms, cluster.configs[0].election_ms) = (1, 10);
+    cluster.restart(0);
+    let value = "v".repeat(256 << 10);
+    write(cluster.node(0), "key", &value).await;
+    let path = look::layout(&cluster.configs[0].data_dir).unwrap().database();
+    let is_flushed = |view: crate::database::DatabaseView| {
+        proa_etcd_store::View::scan(&view, b"", b"\xFF").any(|(_, stored)| stored.len() >= value.len())
+    };
+    until("a flush", || crate::database::Database::look(&path).is_ok_and(is_flushed)).await;
+    cluster.crash(0);
+    cluster.restart(0);
+    assert_eq!(read(cluster.node(0), "key").await, Some(value));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_writer_has_one_thread_before_and_after_many_write() {
     let cluster = Cluster::start(1, 10_000);
     let node = cluster.node(0);

@@ -2,7 +2,8 @@
 //!
 //! A large store has millions of keys, and most entries take some 40 bytes. So entries have no allocation
 //! of their own: they are appended to an arena, and the table holds their offsets. Each shard has a young and
-//! an old arena. A hit moves an entry to the young one; when that is full, the old one is evicted whole.
+//! an old arena. A hit moves an entry to the young one; when that is full, or at [`ArenaTable::expire`], the old
+//! one is evicted whole.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -42,6 +43,8 @@ pub(super) struct ArenaTable {
 struct Shard {
     young: Arena,
     old: Arena,
+    /// Whether the young arena has overflowed since the last expiry.
+    is_full: bool,
 }
 
 #[derive(Default)]
@@ -72,7 +75,7 @@ impl ArenaTable {
             return Some(read(shard.young.at(offset)));
         }
         let offset = shard.old.find(hash, prefix)?;
-        let Shard { young, old } = &mut *shard;
+        let Shard { young, old, .. } = &mut *shard;
         let entry = old.at(offset);
         let taken = read(entry);
         young.add(hash, entry, &self.hasher);
@@ -91,7 +94,7 @@ impl ArenaTable {
     pub fn offer(&self, entry: CachedEntry<'_>) {
         self.put_if(entry, |is_cached, shard| {
             let size = shard.young.size() + entry.size() + OFFSET_BYTES;
-            is_cached || (shard.old.bytes.is_empty() && size <= self.arena_bytes)
+            is_cached || (!shard.is_full && size <= self.arena_bytes)
         });
     }
 
@@ -120,11 +123,23 @@ impl ArenaTable {
     /// Removes the entry of a prefix if `is_it` accepts it.
     pub fn remove(&self, prefix: &[u8], is_it: impl Fn(CachedEntry<'_>) -> bool) {
         let (mut shard, hash) = self.shard(prefix);
-        let Shard { young, old } = &mut *shard;
+        let Shard { young, old, .. } = &mut *shard;
         for arena in [young, old] {
             if arena.find(hash, prefix).is_some_and(|offset| is_it(arena.at(offset))) {
                 arena.forget(hash, prefix);
             }
+        }
+    }
+
+    /// Evicts the entries that were not used since the last call, and frees their memory.
+    pub fn expire(&self) {
+        for shard in &self.shards {
+            let mut shard = lock(shard);
+            let old = std::mem::take(&mut shard.young);
+            let expired = std::mem::replace(&mut *shard, Shard { old, ..Shard::default() });
+            // Readers do not wait while a large arena is freed.
+            drop(shard);
+            drop(expired);
         }
     }
 
@@ -134,6 +149,7 @@ impl ArenaTable {
             std::mem::swap(&mut shard.young, &mut shard.old);
             shard.young.offsets.clear();
             shard.young.bytes.clear();
+            shard.is_full = true;
         }
     }
 }
@@ -265,6 +281,25 @@ mod tests {
         offer(0, 2);
         let write = |number| entries.get(&key(number, 1).1, |entry| entry.write);
         assert_eq!([0, 1, 19_999].map(write), [Some(2), Some(1), None]);
+    }
+
+    #[test]
+    fn entries_that_are_not_used_between_two_expiries_release_their_memory() {
+        let entries = ArenaTable::new(1 << 20, SeededHasher::new(1));
+        let offer =
+            |number| entries.offer(CachedEntry { key: &key(number, 1).0, record: &[0; 100], write: 1 });
+        let has = |number| entries.get(&key(number, 1).1, |_| ()).is_some();
+        (0..1000).for_each(offer);
+        entries.expire();
+        offer(1000);
+        assert!(has(0));
+        entries.expire();
+        let capacity = |shard: &Mutex<Shard>| {
+            let shard = lock(shard);
+            shard.young.bytes.capacity() + shard.old.bytes.capacity()
+        };
+        assert!(entries.shards.iter().map(capacity).sum::<usize>() < 1000);
+        assert_eq!([0, 1, 1000].map(has), [true, false, true]);
     }
 
     #[test]

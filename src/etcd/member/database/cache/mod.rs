@@ -121,6 +121,11 @@ impl<S: Storage> Cached<S> {
         Self { storage, cache: Arc::new(cache) }
     }
 
+    /// Evicts the versions that were neither read nor written since the last call.
+    pub fn expire(&self) {
+        self.cache.versions.expire();
+    }
+
     /// Reads up to `budget` more stored entries into the Bloom filter or the cache of v2 nodes; `false` if
     /// there is nothing to do.
     pub fn warm_up(&self, budget: usize) -> bool {

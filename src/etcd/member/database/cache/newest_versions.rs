@@ -80,6 +80,12 @@ impl NewestVersions {
         }
     }
 
+    /// See [`ArenaTable::expire`].
+    pub fn expire(&self) {
+        self.heads.expire();
+        self.records.expire();
+    }
+
     fn replace(&self, entry: CachedEntry<'_>, on_uncached: impl Fn(&[u8])) {
         let prefix = key_prefix(entry.key);
         if entry.record.len() <= MAX_RECORD_BYTES {

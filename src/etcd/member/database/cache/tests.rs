@@ -85,6 +85,7 @@ enum Step {
     Write(Vec<(u32, Option<usize>)>),
     Read(u32, prop::sample::Index),
     WarmUp,
+    Expire,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -93,6 +94,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop::collection::vec((0..KEYS, value_bytes), 0..4).prop_map(Step::Write),
         4 => (0..KEYS, any::<prop::sample::Index>()).prop_map(|(key, view)| Step::Read(key, view)),
         1 => Just(Step::WarmUp),
+        1 => Just(Step::Expire),
     ]
 }
 
@@ -123,6 +125,7 @@ fn check_steps(database: &Database, steps: Vec<Step>, options: CacheOptions, sta
                 }
             }
             Step::WarmUp => drop(database.warm_up(1)),
+            Step::Expire => database.expire(),
         }
     }
 }
