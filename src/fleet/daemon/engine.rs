@@ -49,12 +49,17 @@ const CAMPAIGN_SLOT: Duration = Duration::from_millis(1);
 pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<LeaseId>>) {
     let initial_ttl = (config.reconcile_interval * 3 / 2).max(MIN_TTL);
     let mut ttl = initial_ttl;
-    let vault = Vault::new(store.clone(), Arc::clone(&config));
+    // Collection takes 20 minutes, which a term may never last, so it continues after this machine's first one.
+    let mut collector = JoinSet::new();
     loop {
         watchdog::progress(RETRY_PAUSE);
         match elect(&store, &config, ttl, &lease).await {
             Ok(Some((id, term))) => {
                 tracing::info!("this machine is now the cluster's scheduler, term {}", term.0);
+                if collector.is_empty() {
+                    let vault = Vault::new(store.clone(), Arc::clone(&config));
+                    collector.spawn(async move { vault.collect_garbage().await });
+                }
                 // A task of its own, so that no plan delays it. It ends with the set.
                 let (mut renewal, renewing) = (JoinSet::new(), store.clone());
                 renewal.spawn(async move { membership::keep(&renewing, id, ttl / RENEWALS_PER_TTL).await });
@@ -62,7 +67,6 @@ pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<
                 _ = renewal.join_next() => {}
                 () = reconcile::run(&store, &config, term, id) => {}
                 () = original::tell(&config) => {}
-                () = vault.collect_garbage() => {}
                 }
                 lease.send_replace(None);
                 ttl = (ttl * 2).min(initial_ttl * MAX_TTL_FACTOR);

@@ -95,7 +95,8 @@ impl Vault {
         key.decrypt(id.as_str(), &message).ok_or(Error::Corrupt)
     }
 
-    /// Deletes ciphertexts without an envelope, which nobody can decrypt, until the task is dropped.
+    /// Deletes ciphertexts without an envelope, which nobody can decrypt, until the task is dropped. Several
+    /// machines may do this at the same time.
     pub async fn collect_garbage(&self) {
         let mut suspects = BTreeSet::new();
         loop {
@@ -106,7 +107,8 @@ impl Vault {
         }
     }
 
-    async fn sweep(&self, suspects: &mut BTreeSet<String>) -> Result<(), Error> {
+    /// Deletes the `suspects` that still have no envelope, and replaces them with all such ciphertexts.
+    pub async fn sweep(&self, suspects: &mut BTreeSet<String>) -> Result<(), Error> {
         let mut orphans = self.contents.keys(&format!("{PREFIX}values/")).await?;
         let envelopes = self.registry.keys(&format!("{PREFIX}envelopes/")).await?;
         let id = |chunk: &str| chunk.rsplit('/').nth(1)?.parse().ok();
