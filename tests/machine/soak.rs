@@ -1,6 +1,10 @@
 //! Random deployments, backups and faults, while clients write to SQLite and to the store.
 //!
-//! `PROA_SOAK_MINUTES` sets the duration. The daemons of the first machine are never restarted, so that a leak shows.
+//! `PROA_SOAK_MINUTES` sets the duration, and `PROA_SOAK_COMMAND` replaces the random commands.
+//!
+//! The daemons of the first machine are never restarted, so that a leak shows.
+//! The test reads the whole store through the second machine: these responses grow with the data, and their memory
+//! stays resident for 10 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -41,8 +45,12 @@ const SETTLE: &str = "fleetctl uncordon 00000001 00000002 00000003
     fleetctl up --timeout 30s; curl -fsS -m 5 -d probe http://10.99.0.1:8000/; echo ' settled'";
 const DAEMONS: [&str; 5] = ["etcd", "fleetd", "netd", "proad", "locksmithd"];
 const FAULT: Duration = Duration::from_secs(15);
-/// Histories fill up, and unused ciphertexts stay, for 20 minutes. A shorter run cannot tell that from a leak.
+/// Histories and caches fill up for 20 minutes. A shorter run cannot tell that from a leak.
 const GROWTH_MINUTES: u64 = 60;
+/// An unused ciphertext is deleted within 20 minutes. How many are younger depends only on the recent commands.
+const CIPHERTEXT_AGE: Duration = Duration::from_secs(25 * 60);
+/// A command may fail during a fault, but must not hang.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A client that writes consecutive numbers, and records those that were acknowledged.
@@ -76,6 +84,20 @@ impl Writer {
     }
 }
 
+/// Runs a round's command. If it hangs, SIGKILL keeps it from cleaning up, so that its state can be shown.
+fn run_command(operator: &Operator, script: &str) {
+    let (seconds, start) = (COMMAND_TIMEOUT.as_secs().to_string(), Instant::now());
+    let mut command = operator.command(r#"exec timeout -s KILL "$0" bash --norc -euc "$1""#);
+    let output = command.args([&seconds, script]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    if !output.status.success() {
+        println!("  failed: {}", text.trim_end().lines().last().unwrap_or_default());
+    }
+    let state =
+        || operator.attempt("fleetctl list-services --replicas; fleetctl list-units; fleetctl events").1;
+    assert!(start.elapsed() < COMMAND_TIMEOUT, "{script} hangs:\n{text}\n{}", state());
+}
+
 fn inject_fault(machines: &mut [Machine], place: &Place, random: &mut Rng) {
     let (any, other, daemon) = (random.usize(..3), random.usize(1..3), random.choice(DAEMONS).unwrap());
     sleep(Duration::from_millis(random.u64(..3000)));
@@ -106,11 +128,20 @@ fn inject_fault(machines: &mut [Machine], place: &Place, random: &mut Rng) {
     }
 }
 
+/// Counts the store's keys, other than the writer's and recent ciphertexts.
+fn count_keys(machine: &Machine, first_seen: &mut BTreeMap<String, Instant>) -> u64 {
+    let keys = machine.wait_for("etcdctl get --prefix --keys-only /");
+    let mut is_recent = |key: &str| {
+        key.starts_with("/proa/secrets/proa/fleet/values/")
+            && first_seen.entry(key.to_owned()).or_insert_with(Instant::now).elapsed() < CIPHERTEXT_AGE
+    };
+    keys.split_whitespace().filter(|key| !key.starts_with("/soak/") && !is_recent(key)).count() as u64
+}
+
 /// Each measurement, with its unit and the increase that counts as noise.
-fn sample(machine: &Machine) -> Vec<((String, u64), u64)> {
+fn sample(machine: &Machine, keys: u64) -> Vec<((String, u64), u64)> {
     let number = |line: &str| machine.wait_for(line).trim().parse::<u64>().unwrap();
-    let keys = "set -e; etcdctl get --prefix --keys-only / >/run/keys; grep -v ^/soak/ /run/keys | grep -c .";
-    let mut all = vec![(("store keys".to_owned(), 5), number(keys))];
+    let mut all = vec![(("store keys".to_owned(), 5), keys)];
     for daemon in DAEMONS {
         let process = format!("/proc/$(systemctl show --value --property MainPID {daemon})");
         let memory = format!("awk '/RssAnon/ {{ print $2 }}' {process}/status");
@@ -162,11 +193,12 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
         writer(
             "the store",
             "timeout 2 etcdctl put /soak/$N $N",
-            "etcdctl get --prefix --print-value-only /soak/",
+            "etcdctl --endpoints 10.99.0.2:2379 get --prefix --print-value-only /soak/",
         ),
     ];
     let (is_done, start, mut samples) =
         (AtomicBool::new(false), Instant::now(), BTreeMap::<_, Vec<_>>::new());
+    let mut ciphertexts = BTreeMap::new();
     scope(|threads| {
         let _stop = Enough(&is_done);
         for writer in &writers {
@@ -174,15 +206,10 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
         }
         for round in (1..).take_while(|_| start.elapsed().as_secs() < minutes * 60) {
             let (command, to) = (random.choice(COMMANDS).unwrap(), random.u8(1..=3));
+            let command = std::env::var("PROA_SOAK_COMMAND").unwrap_or_else(|_| command.to_owned());
             println!("{:.0?} N={round} TO={to} {command}", start.elapsed());
             scope(|threads| {
-                threads.spawn(|| {
-                    let (succeeded, output) =
-                        operator.attempt(&format!("N={round} TO=0000000{to}; {command}"));
-                    if !succeeded {
-                        println!("  failed: {}", output.lines().last().unwrap_or_default());
-                    }
-                });
+                threads.spawn(|| run_command(operator, &format!("N={round} TO=0000000{to}; {command}")));
                 inject_fault(machines, place, &mut random);
             });
             operator.wait_for("echo healthy=$(proactl status | grep -c ' healthy$')", &["healthy=3"]);
@@ -190,7 +217,7 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
             for writer in &writers {
                 writer.verify(operator);
             }
-            for (what, value) in sample(&machines[0]) {
+            for (what, value) in sample(&machines[0], count_keys(&machines[1], &mut ciphertexts)) {
                 samples.entry(what).or_default().push(value);
             }
         }
