@@ -93,9 +93,9 @@ fn run_command(operator: &Operator, script: &str) {
     if !output.status.success() {
         println!("  failed: {}", text.trim_end().lines().last().unwrap_or_default());
     }
-    let state =
-        || operator.attempt("fleetctl list-services --replicas; fleetctl list-units; fleetctl events").1;
-    assert!(start.elapsed() < COMMAND_TIMEOUT, "{script} hangs:\n{text}\n{}", state());
+    let show =
+        "fleetctl list-services --replicas; fleetctl list-units; fleetctl events --since 6m --until 0s";
+    assert!(start.elapsed() < COMMAND_TIMEOUT, "{script} hangs:\n{text}\n{}", operator.attempt(show).1);
 }
 
 fn inject_fault(machines: &mut [Machine], place: &Place, random: &mut Rng) {
