@@ -78,5 +78,9 @@ fn main(args: Vec<String>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    // The last status text carries the result of a pull, and READY=1 that of a job.
+    if let Err(error) = proa_base::notify::barrier() {
+        eprintln!("warning: systemd has not confirmed the unit's status: {error}");
+    }
     result.map_or_else(|error| proa_base::cli::fail(APPLET.name, &error), ExitCode::from)
 }

@@ -2,13 +2,19 @@
 
 use std::{
     env,
-    io::Result,
-    os::unix::net::{SocketAddr, UnixDatagram},
+    io::{IoSlice, Read, Result},
+    mem::MaybeUninit,
+    os::fd::AsFd,
+    os::unix::net::{SocketAddr, UnixDatagram, UnixStream},
     process,
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+
+/// Covers a `daemon-reload` on a busy machine.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pings per `WatchdogSec=`, so that three in a row may be late or lost.
 const PINGS_PER_TIMEOUT: u32 = 4;
 /// The most pings per [`watchdog_interval`]. For each one, systemd reads several files in `/proc`.
@@ -22,6 +28,26 @@ const MAX_PINGS_PER_INTERVAL: u32 = 4;
 /// What the socket says; a daemon may go on without being heard.
 pub fn notify(state: &str) -> Result<()> {
     send(state, false)
+}
+
+/// Waits until systemd has processed all earlier notifications. It ignores those of a process that it has already
+/// reaped, so call this before exiting. Source: sd_notify_barrier(3).
+///
+/// # Errors
+/// If the socket fails, or systemd does not respond in time.
+pub fn barrier() -> Result<()> {
+    let Some(socket) = connect()? else { return Ok(()) };
+    let (mut ours, theirs) = UnixStream::pair()?;
+    let (descriptors, mut space) =
+        ([theirs.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    socket.set_write_timeout(Some(BARRIER_TIMEOUT))?;
+    sendmsg(&socket, &[IoSlice::new(b"BARRIER=1")], &mut control, SendFlags::empty())?;
+    drop(theirs);
+    // systemd acknowledges by closing its copy.
+    ours.set_read_timeout(Some(BARRIER_TIMEOUT))?;
+    ours.read_to_end(&mut Vec::new()).map(drop)
 }
 
 /// The period at which to call [`watchdog_ping`]: a quarter of the unit's `WatchdogSec=`.
@@ -52,7 +78,14 @@ fn interval(timeout_us: &str, watched_pid: Option<&str>, own_pid: u32) -> Option
 }
 
 fn send(state: &str, nonblocking: bool) -> Result<()> {
-    let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let Some(socket) = connect()? else { return Ok(()) };
+    socket.set_nonblocking(nonblocking)?;
+    socket.send(state.as_bytes()).map(drop)
+}
+
+/// The notification socket, or `None` outside of systemd.
+fn connect() -> Result<Option<UnixDatagram>> {
+    let Some(path) = env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
     let path = path.to_string_lossy();
     let address = match path.strip_prefix('@') {
         #[cfg(target_os = "linux")]
@@ -62,8 +95,7 @@ fn send(state: &str, nonblocking: bool) -> Result<()> {
         None => SocketAddr::from_pathname(&*path)?,
     };
     let socket = UnixDatagram::unbound()?;
-    socket.set_nonblocking(nonblocking)?;
-    socket.send_to_addr(state.as_bytes(), &address).map(drop)
+    socket.connect_addr(&address).map(|()| Some(socket))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! `fleet-container` under a real systemd and podman, with units that the test installs itself.
 
+use std::os::unix::net::UnixDatagram;
+
 use proa_fleet_model::service::container_unit;
 use proa_fleet_model::unit_file::{UnitFile, UnitOption};
 use proa_test_support::registry::{ADDRESS, Registry};
@@ -165,6 +167,29 @@ fn configuration_and_health(machine: &Machine) {
     wait_for_status("unhealthy");
     assert_eq!(systemctl(machine, "show", "web@1"), "running 0 unhealthy");
     assert!(systemctl(machine, "stop", "web@1").starts_with("dead 0"));
+}
+
+/// systemd can reap a process before it reads that process's last notification, above all while others exit too.
+#[test]
+fn the_result_of_a_pull_reaches_systemd() {
+    let Some(cluster) = start() else { return };
+    let machine = &cluster.machines[0];
+    let instance = serde_json::from_value(instance(&json!({"pull": "never"}))).unwrap();
+    install(machine, "pull@", &container_unit::pull(&instance));
+    let rounds = crate::backups::setting("PROA_ROUNDS", 10);
+    let results = machine.ask(&format!(
+        "units=$(seq -f pull@%g 20); for round in $(seq {rounds}); do
+            systemctl start $units; systemctl show -P StatusText $units; systemctl stop $units
+        done | grep . | sort | uniq -c"
+    ));
+    assert_eq!(results.trim(), format!("{} pulled bb", rounds * 20));
+
+    // A receiver that never reads keeps the process from exiting.
+    let _socket = UnixDatagram::bind(machine.host_path("/run/deaf.sock")).unwrap();
+    install(machine, "pull@0", &container_unit::pull(&instance));
+    let pull =
+        "NOTIFY_SOCKET=/run/deaf.sock timeout 3 fleet-container pull /run/systemd/system/pull@0.service";
+    assert_eq!(machine.run(pull).status.code(), Some(124));
 }
 
 #[test]
