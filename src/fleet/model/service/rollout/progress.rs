@@ -15,6 +15,8 @@ use crate::txn::Guard;
 const CRASH_LOOP_RESTARTS: u32 = 4;
 /// The limit for an image pull: 4 GB at 10 Mbit/s.
 const PULL_TIMEOUT_MS: u64 = 3_600_000;
+/// The wait for the result of a pull that has ended. Agents read a unit's status text at least every 30 s.
+const PULL_RESULT_MS: u64 = 60_000;
 /// The time for which a replica that has been ready may fail its health check before it is moved.
 const UNHEALTHY_MS: u64 = 300_000;
 /// The time for which a replica that has been ready may be stopped, as it is while its machine shuts down.
@@ -71,6 +73,14 @@ impl Rollout<'_, '_> {
             },
             Health::Pulling if lasted(timers.stage_since, PULL_TIMEOUT_MS) => "timed out pulling its image",
             Health::Exited if self.has_fallen_back(number) => "could not pull its image",
+            // The agents of earlier releases can lose it.
+            Health::Exited
+                if replica.phase == Phase::Preparing
+                    && seen.pulled().is_none()
+                    && lasted(timers.health_since, PULL_RESULT_MS) =>
+            {
+                "did not report the result of its image pull"
+            }
             Health::Stopped if is_new || lasted(timers.health_since, STOPPED_MS) => "stopped",
             _ if replica.phase == Phase::Preparing => return None,
             health if is_update && (restarts > 0 || health == Health::Restarting) => "crashed",

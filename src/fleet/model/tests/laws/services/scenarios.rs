@@ -28,6 +28,7 @@ fn every_kind_of_bad_version_is_rolled_back_without_touching_the_old_replicas() 
     for (image, want) in [
         ("crashes", "crashed"),
         ("missing", "could not pull its image"),
+        ("unreported", "did not report the result of its image pull"),
         ("exits", "exited"),
         ("hangs", "did not become healthy within 300 s"),
     ] {

@@ -237,7 +237,7 @@ impl Simulation {
                     agent::report(&process.have, desired.get(&unit), "loaded", &active, Millis(0), None)?;
                 state.detail.restarts = process.restarts;
                 state.detail.readiness = self.primary.map(|it| it == number);
-                if process.command == "pull" {
+                if process.command == "pull" && process.image != "unreported" {
                     let volumes =
                         if process.image.starts_with("volume") { r#" with volumes ["/var/db"]"# } else { "" };
                     let pulled = parse_status(
