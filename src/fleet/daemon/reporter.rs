@@ -1,6 +1,10 @@
 //! Tells the registry what changed on this machine, under the machine's lease.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use proa_base::ids::MachineId;
 use proa_fleet_model::{
@@ -18,6 +22,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The states of this machine's units, as last observed.
 pub type States = BTreeMap<UnitName, StateRecord>;
 
+/// What the registry holds under the current lease.
+#[derive(Default)]
+struct Published {
+    states: States,
+    /// The units whose last write has failed, and may have been applied nevertheless.
+    uncertain: BTreeSet<UnitName>,
+}
+
 /// Publishes `states` until the other side of a channel is gone.
 ///
 /// `states` holds `None` until systemd was first asked: then nothing is known,
@@ -28,7 +40,7 @@ pub async fn run(
     mut lease: watch::Receiver<Option<LeaseId>>,
     mut states: watch::Receiver<Option<Arc<States>>>,
 ) {
-    let mut published = States::new();
+    let mut published = Published::default();
     let mut under = None;
     loop {
         let changed = tokio::select! {
@@ -44,7 +56,7 @@ pub async fn run(
             let Some(id) = current else { break };
             if under != current {
                 // What lived under the old lease is gone or will be.
-                published.clear();
+                published = Published::default();
                 under = current;
             }
             if publish(&store, machine, id, &now, &mut published).await {
@@ -61,25 +73,27 @@ async fn publish(
     machine: MachineId,
     lease: LeaseId,
     now: &States,
-    published: &mut States,
+    published: &mut Published,
 ) -> bool {
     let changes = difference(now, published);
     for txn in report_states(machine, lease, changes.iter().map(|(name, state)| (name, state.as_ref()))) {
         // The same puts and deletes again are harmless when the outcome is not known.
         if let Err(error) = store.commit(&txn).await {
             tracing::debug!("cannot publish unit states: {error}");
+            published.uncertain.extend(changes.into_keys());
             return false;
         }
     }
-    published.clone_from(now);
+    published.states.clone_from(now);
+    published.uncertain.clear();
     true
 }
 
 /// What is new, and `None` for what is no more.
-fn difference(now: &States, published: &States) -> BTreeMap<UnitName, Option<StateRecord>> {
-    let gone = published.keys().filter(|name| !now.contains_key(*name)).map(|name| (name.clone(), None));
-    let new = now.iter().filter(|(name, state)| published.get(*name) != Some(*state));
-    gone.chain(new.map(|(name, state)| (name.clone(), Some(state.clone())))).collect()
+fn difference(now: &States, published: &Published) -> BTreeMap<UnitName, Option<StateRecord>> {
+    let known = now.keys().chain(published.states.keys());
+    let changed = known.filter(|name| published.states.get(*name) != now.get(*name));
+    changed.chain(&published.uncertain).map(|name| (name.clone(), now.get(name).cloned())).collect()
 }
 
 #[cfg(test)]
@@ -103,13 +117,16 @@ mod tests {
     fn only_what_changed_is_told() {
         #[rustfmt::skip]
         let cases = [
-            ("nothing new",  "a=active",          "a=active",   ""),
-            ("first",        "a=active b=failed", "",           "a=active b=failed"),
-            ("one changed",  "a=active b=failed", "a=active b=active", "b=failed"),
-            ("one is gone",  "a=active",          "a=active b=active", "b"),
+            ("nothing new",        "a=active",          "a=active",          "",                  ""),
+            ("first",              "a=active b=failed", "",                  "",                  "a=active b=failed"),
+            ("one changed",        "a=active b=failed", "a=active b=active", "",                  "b=failed"),
+            ("one is gone",        "a=active",          "a=active b=active", "",                  "b"),
+            ("undone after error", "a=active",          "a=active",          "a=failed b=active", "a=active b"),
         ];
-        for (name, now, published, want) in cases {
-            let got: Vec<String> = difference(&states(now), &states(published))
+        for (name, now, published, failed, want) in cases {
+            let published =
+                Published { states: states(published), uncertain: states(failed).into_keys().collect() };
+            let got: Vec<String> = difference(&states(now), &published)
                 .iter()
                 .map(|(unit, state)| match state {
                     Some(state) => format!("{}={}", unit.stem(), state.active),
