@@ -13,13 +13,16 @@ use proa_fleet_model::service::{name::Name, observation::Health, one_off};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
-    Error, Loaded, Remote, Selection, build, load_project, message, progress, request, statuses, submit,
+    Error, Loaded, Remote, Selection, build, lists, load_project, message, progress, request, statuses,
+    submit,
 };
 use crate::fleetctl::exec;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which no machine may be able to run the container.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A start that takes longer than this reports its progress.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 /// Run a command in a new container of a Compose service, and exit with its status.
 #[derive(FromArgs, ArgsInfo, Debug)]
@@ -155,7 +158,8 @@ async fn prepare(remote: &Remote, mut loaded: Loaded, args: &Run) -> Result<(Nam
 
 /// The unit of the job, once it waits for its client.
 async fn wait_for_replica(remote: &Remote, name: &Name) -> Result<String, Error> {
-    let (mut printed, mut placeable) = (None, Instant::now());
+    let (mut printed, started) = (None, Instant::now());
+    let mut placeable = started;
     loop {
         let job = statuses(remote, Some(name.as_str()))
             .await?
@@ -177,8 +181,12 @@ async fn wait_for_replica(remote: &Remote, name: &Name) -> Result<String, Error>
             Some(Waiting::Placement(_)) => {}
             Some(Waiting::Dependency(_)) | None => placeable = Instant::now(),
         }
-        if let Some(reason) = job.waiting.filter(|it| printed.as_ref() != Some(it)) {
-            eprintln!("waiting: {}", printable(&reason.to_string()));
+        let progress = job.replicas.last().filter(|_| started.elapsed() > QUIET_PERIOD).map(|replica| {
+            format!("{} on {}: {}", replica.unit.stem(), lists::machine(&replica.machine), replica.summary())
+        });
+        let reason = job.waiting.map(|it| it.to_string()).or(progress);
+        if let Some(reason) = reason.filter(|it| printed.as_ref() != Some(it)) {
+            eprintln!("waiting: {}", printable(&reason));
             printed = Some(reason);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -70,9 +70,18 @@ fn the_everyday_verbs_work_with_short_names() {
     operator.run("fleetctl cp in/large web:/www/large; fleetctl port-forward web 18081:81 >forwarding & trap 'kill $!' EXIT
                   until grep -q Forwarding forwarding; do sleep 0.1; done; for _ in 1 2; do curl -sf localhost:18081/large | cmp - in/large; done");
 
-    assert_eq!(operator.run("fleetctl run --rm tool"), "row");
+    // A slow start reports its progress.
+    let output = |script| {
+        Vec::from_iter(operator.run(script).lines().filter(|it| !it.starts_with("waiting: "))).join("\n")
+    };
+    assert_eq!(output("fleetctl run --rm tool"), "row");
     operator.expect("fleetctl run --rm tool; fleetctl logs -n1", "started one");
-    assert_eq!(operator.run("echo in | fleetctl run --rm -e A=b db sh -c 'cat; echo $A $PASSWORD; cat /data/rows; exit 7' || echo $?"), "in\nb hidden\nrow\n7");
+    assert_eq!(
+        output(
+            "echo in | fleetctl run --rm -e A=b db sh -c 'cat; echo $A $PASSWORD; cat /data/rows; exit 7' || echo $?"
+        ),
+        "in\nb hidden\nrow\n7"
+    );
     operator.expect("printf 'tty; exit\\n' | fleetctl run -t --no-deps web sh", "/dev/pts/");
     let keys = "echo 'echo A$((1+1)); sleep 999'; until grep -q A2 typed; do sleep 0.1; done; printf '\\003'; sleep 1; echo 'exit 5'";
     operator.expect(
@@ -82,9 +91,9 @@ fn the_everyday_verbs_work_with_short_names() {
     operator
         .expect("fleetctl run -t --no-deps web sh -c 'echo last >/dev/tty; exit 3' || echo $?", "last\r\n3");
     operator.expect(
-"fleetctl run db sh -c 'trap \"exit 0\" TERM; echo waiting; sleep 999 & wait' >ran & until grep -qs waiting ran; do sleep 0.1; done
+"fleetctl run db sh -c 'trap \"exit 0\" TERM; echo asleep; sleep 999 & wait' >ran & until grep -qs asleep ran; do sleep 0.1; done
          job=$(fleetctl ps -aq | grep -o 'shop-db-run-[^@]*'); fleetctl down $job >/dev/null; wait $! || echo status=$?", "status=143");
-    operator.kill_at("fleetctl run db sh -c 'echo waiting; sleep 9999'", "waiting");
+    operator.kill_at("fleetctl run db sh -c 'echo asleep; sleep 9999'", "asleep");
 
     let stopped = operator.run("fleetctl stop; echo left: $(fleetctl ps -q)");
     assert!(
