@@ -63,6 +63,7 @@ impl BlockCache {
 
     /// Counts a point lookup or a seek, and resizes the cache if the load has changed.
     pub(super) fn count_lookup(&self) {
+        // Seconds count from 1, so that the first lookup starts one, and shrinks the cache.
         self.count_at(self.started.elapsed().as_secs() + 1);
     }
 
