@@ -14,7 +14,12 @@ async fn a_ciphertext_is_deleted_only_if_one_collector_has_seen_it_twice_without
     let config = Config::load(&flags).unwrap();
     let store = Store::of(&config).unwrap();
     let vault = Vault::new(store.clone(), Arc::new(config));
-    tokio::time::timeout(fleet::PATIENCE, async { while store.revision().await.is_err() {} }).await.unwrap();
+    let connected = async {
+        while store.revision().await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(fleet::PATIENCE, connected).await.unwrap();
     let commit =
         async |envelope| store.commit(&Txn { guards: Vec::new(), ops: vec![envelope] }).await.unwrap();
     let stored = async || store.under("/proa/secrets").keys("/proa/fleet/values/").await.unwrap().len();

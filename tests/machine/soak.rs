@@ -86,12 +86,10 @@ impl Writer {
 
 /// Runs a round's command. If it hangs, SIGKILL keeps it from cleaning up, so that its state can be shown.
 fn run_command(operator: &Operator, script: &str) {
-    let (seconds, start) = (COMMAND_TIMEOUT.as_secs().to_string(), Instant::now());
-    let mut command = operator.command(r#"exec timeout -s KILL "$0" bash --norc -euc "$1""#);
-    let output = command.args([&seconds, script]).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    if !output.status.success() {
-        println!("  failed: {}", text.trim_end().lines().last().unwrap_or_default());
+    let start = Instant::now();
+    let (succeeded, text) = operator.attempt_within(COMMAND_TIMEOUT, "KILL", script);
+    if !succeeded {
+        println!("  failed: {}", text.lines().last().unwrap_or_default());
     }
     let show =
         "fleetctl list-services --replicas; fleetctl list-units; fleetctl events --since 6m --until 0s";

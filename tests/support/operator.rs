@@ -45,7 +45,12 @@ impl Operator {
 
     /// Whether a script succeeds, and its output. It is killed after five times the timeout.
     pub fn attempt(&self, script: &str) -> (bool, String) {
-        let limited = format!("exec timeout {} bash --norc -euc \"$0\"", 5 * TIMEOUT.as_secs());
+        self.attempt_within(5 * TIMEOUT, "TERM", script)
+    }
+
+    /// Like [`Self::attempt`], but sends the script `signal` after `limit`.
+    pub fn attempt_within(&self, limit: Duration, signal: &str, script: &str) -> (bool, String) {
+        let limited = format!("exec timeout -s {signal} {} bash --norc -euc \"$0\"", limit.as_secs());
         let output = self.command(&limited).arg(script).output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
     }
