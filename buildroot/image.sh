@@ -70,8 +70,8 @@ make_boot_program() {
     address=$(objdump -h "$stub" | awk 'NF == 7 { print $3, $4 }' | while read -r size start; do
         echo $((16#$size + 16#$start))
     done | sort -n | tail -n 1)
-    for name in osrel:"$out/root/usr/lib/os-release" cmdline:"$work/cmdline" \
-        initrd:"$out/initrd" linux:"$out/vmlinuz"; do
+    # With an .osrel section, the stub would copy the initrd to append that file, which 256 MiB have no room for.
+    for name in cmdline:"$work/cmdline" initrd:"$out/initrd" linux:"$out/vmlinuz"; do
         address=$(((address + 4095) / 4096 * 4096))
         options+=(--add-section ".${name%%:*}=${name#*:}"
             --change-section-vma ".${name%%:*}=$(printf 0x%x "$address")")

@@ -45,6 +45,17 @@ fn it_switches_to_another_kernel_in_244_mib() {
     machine.hear("ready after");
 }
 
+/// The firmware holds the boot program, the unpacked kernel and a copy of the initrd at the same time.
+#[test]
+fn uefi_starts_the_kernel_in_244_mib() {
+    if !has_image() {
+        return;
+    }
+    let (image, directory) = (Image::open(&image_dir()).unwrap(), tempfile::tempdir().unwrap());
+    let (disk, accel) = (stick(&image, directory.path(), ""), Accel::find(&image, directory.path()).unwrap());
+    Machine::with(accel, &[&disk], &disk, &[], &["-m", "244", "-bios", UEFI]).hear("init: ");
+}
+
 #[test]
 #[ignore = "long: make provisioning"]
 fn it_boots_from_each_disk_controller_with_a_bios() {
