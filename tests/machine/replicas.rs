@@ -1,6 +1,7 @@
 //! `fleet-container` under a real systemd and podman, with units that the test installs itself.
 
 use std::os::unix::net::UnixDatagram;
+use std::{thread, time::Duration};
 
 use proa_fleet_model::service::container_unit;
 use proa_fleet_model::unit_file::{UnitFile, UnitOption};
@@ -176,12 +177,24 @@ fn the_result_of_a_pull_reaches_systemd() {
     let machine = &cluster.machines[0];
     let instance = serde_json::from_value(instance(&json!({"pull": "never"}))).unwrap();
     install(machine, "pull@", &container_unit::pull(&instance));
-    let rounds = crate::backups::setting("PROA_ROUNDS", 10);
-    let results = machine.ask(&format!(
-        "units=$(seq -f pull@%g 20); for round in $(seq {rounds}); do
+    let rounds = crate::backups::setting("PROA_PULL_ROUNDS", 5);
+    let script = format!(
+        "while :; do (sleep 0.01 &); done & trap 'kill $!' EXIT
+        units=$(seq -f pull@%g 20); for round in $(seq {rounds}); do
             systemctl start $units; systemctl show -P StatusText $units; systemctl stop $units
         done | grep . | sort | uniq -c"
-    ));
+    );
+    let results = thread::scope(|threads| {
+        let pulls = threads.spawn(|| machine.ask(&script));
+        // These pauses stand for a busy CPU.
+        while !pulls.is_finished() {
+            machine.signal_systemd("STOP");
+            thread::sleep(Duration::from_millis(20));
+            machine.signal_systemd("CONT");
+            thread::sleep(Duration::from_millis(10));
+        }
+        pulls.join().unwrap()
+    });
     assert_eq!(results.trim(), format!("{} pulled bb", rounds * 20));
 
     // A receiver that never reads keeps the process from exiting.
