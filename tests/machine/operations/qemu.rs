@@ -266,8 +266,10 @@ fn a_released_cluster_keeps_its_secrets_volume_and_addresses_through_an_update()
         demo.display()
     ));
     operator.run("fleetctl exec demo-db valkey-cli set kept first-row");
+    // The service address is the last record. After the update, the replica's own address precedes it.
     let state = "fleetctl exec demo-web sh -c 'cat /run/secrets/token; for name in web db; do \
-                 nslookup -type=a $name | grep ^Address:.10; done'; fleetctl exec demo-db valkey-cli get kept";
+                 nslookup -type=a $name | grep ^Address:.10 | tail -n 1; done'; \
+                 fleetctl exec demo-db valkey-cli get kept";
     let before = operator.wait_for(state, &[SECRET, "first-row", "Address: 10."]);
     println!("{before}");
 
