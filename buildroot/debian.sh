@@ -26,15 +26,27 @@ if [ ! -d "$out" ]; then
         dpkg-deb --field "$deb" >"$to/control"
         dpkg-deb --fsys-tarfile "$deb" | tar --quoting-style=literal -t >"$to/files"
     done'
-    # `extract` runs no maintainer script: nothing needs a chroot.
+    # `extract` runs no maintainer script, so it needs no chroot. By default, mmdebstrap would require
+    # subordinate user IDs of an ordinary user, which directory accounts and containers often lack.
+    mode=chrootless
+    if [ "$(id -u)" -eq 0 ]; then mode=root; fi
     download() (
         # mmdebstrap passes its next free file descriptor to dash, which accepts only one digit.
         for fd in {3..9}; do exec {fd}>&-; done
-        image_suites | mmdebstrap --verbose --variant=extract --architectures=amd64 --extract-hook="$record" \
-            --aptopt='Acquire::Retries "3"' --include="$packages" trixie "$work/packages.tar" - >"$work/log" 2>&1
+        image_suites | mmdebstrap --verbose --mode="$mode" --variant=extract --architectures=amd64 \
+            --extract-hook="$record" --aptopt='Acquire::Retries "3"' --include="$packages" \
+            trixie "$work/packages.tar" - >"$work/log" 2>&1
     )
     # apt does not retry a download that a mirror or proxy has rejected.
     download || download || {
+        # The archive removes superseded versions, which a cached list may still name.
+        previous=$(<"$list")
+        if [ "${PROA_PACKAGES:-last}" = last ] && current=$(PROA_PACKAGES=current buildroot/packages.sh) &&
+            [ "$(<"$current")" != "$previous" ]; then
+            echo "debian: the cached package list is outdated; using the current one" >&2
+            rm -rf "$work"
+            PROA_PACKAGES=$current exec buildroot/debian.sh 9>&-
+        fi
         tail -n 20 "$work/log" | cut -c 1-200 >&2
         echo "debian: mmdebstrap could not fetch the packages of $list" >&2
         exit 1
