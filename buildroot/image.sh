@@ -78,7 +78,8 @@ make_boot_program() {
         size=$(stat -c %s "${name#*:}")
         address=$((address + size))
     done
-    objcopy "${options[@]}" "$stub" "$work/BOOTX64.EFI"
+    # Without --preserve-dates, the PE header gets the current time.
+    objcopy --preserve-dates "${options[@]}" "$stub" "$work/BOOTX64.EFI"
 }
 
 put_on_esp() { # FILE PATH
@@ -89,7 +90,8 @@ put_on_esp() { # FILE PATH
 
 make_esp() {
     truncate -s "${esp_size}M" "$work/esp"
-    mkfs.vfat -n ESP -i 50524f41 "$work/esp" >/dev/null
+    # mkfs.vfat ignores SOURCE_DATE_EPOCH for the label's timestamp.
+    mkfs.vfat --invariant -n ESP -i 50524f41 "$work/esp" >/dev/null
     mmd -i "$work/esp" ::/EFI ::/EFI/BOOT ::/syslinux
     put_on_esp "$work/BOOTX64.EFI" /EFI/BOOT/BOOTX64.EFI
     put_on_esp buildroot/cmdline.txt /cmdline.txt
