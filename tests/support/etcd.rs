@@ -39,13 +39,18 @@ pub fn quiet(log: File) -> Command {
 }
 
 /// Waits until `look` finds something; panics with `what` when it never does.
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    wait_within(PATIENCE, what, look)
+}
+
+/// Like [`wait_for`], with another timeout.
+pub fn wait_within<T>(timeout: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE, "waited too long for: {what}");
+        assert!(begun.elapsed() < timeout, "waited too long for: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

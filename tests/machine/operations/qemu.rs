@@ -2,15 +2,19 @@
 
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::Duration;
 
 use proa_qemu::machine::CONTAINERS_MEMORY_MIB;
 use proa_qemu::{Accel, Cluster, Image, Machine, Outside, registry};
 use proa_test_support::prerequisites::{has_image, image_dir};
 use proa_test_support::publisher::{HOST, Publisher};
-use proa_test_support::{etcd::wait_for, operator::Operator, released};
+use proa_test_support::{etcd::wait_within, operator::Operator, released};
 
 use super::doctor::{self, Fault};
 use super::{DATA, READ_DATA, SECRET, deploy, recovery, tasks, wait_until_healthy};
+
+/// For the shutdown and boot of an emulated machine that shares two cores with two others.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub const FULL_DISK: Fault = (
     "proactl exec -m $M2 sh -c 'set -- $(df -k /var | tail -n 1); fallocate -l $((($4 - $2 / 12) * 1024)) /var/tmp/ballast'",
@@ -59,7 +63,7 @@ impl Site {
         }
         cluster.power_on().unwrap();
         let name = |machine: &Machine| {
-            wait_for("the host name", || {
+            wait_within(REBOOT_TIMEOUT, "the host name", || {
                 Some(format!("proa-{}", machine.serial_text().split_once(", proa-")?.1.get(..8)?))
             })
         };
@@ -146,7 +150,9 @@ fn addresses_power_and_retirement() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let machine = &mut cluster.machines[2];
-            wait_for("the broken boot", || machine.serial_text().contains("proad-is-broken").then_some(()));
+            wait_within(REBOOT_TIMEOUT, "the broken boot", || {
+                machine.serial_text().contains("proad-is-broken").then_some(())
+            });
             machine.power_off();
             machine.power_on().unwrap();
         });
@@ -171,12 +177,14 @@ fn addresses_power_and_retirement() {
         format!("tr -d '\\0' <'{}' | grep -caFf key.txt || true", cluster.machines[2].disk().display());
     assert_ne!(operator.run(&find_key), "0");
     operator.run("proactl retire -m $M3 --yes");
-    wait_for("the wipe", || (!cluster.machines[2].is_on()).then_some(()));
+    wait_within(REBOOT_TIMEOUT, "the wipe", || (!cluster.machines[2].is_on()).then_some(()));
     assert_eq!(operator.run(&find_key), "0");
     assert_eq!(operator.run("etcdctl member list").lines().count(), 2);
     doctor::reports_nothing(operator);
     operator.run("proactl poweroff --all --yes");
-    wait_for("the shutdown", || cluster.machines.iter_mut().all(|machine| !machine.is_on()).then_some(()));
+    wait_within(REBOOT_TIMEOUT, "the shutdown", || {
+        cluster.machines.iter_mut().all(|machine| !machine.is_on()).then_some(())
+    });
 }
 
 #[test]
