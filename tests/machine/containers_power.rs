@@ -84,11 +84,17 @@ fn a_pull_that_a_power_cut_ends_leaves_nothing_that_stands_in_the_way() {
         assert!(begun.elapsed() < PATIENCE, "{why}\n{}", cluster.machines[0].serial_text());
         thread::sleep(Duration::from_millis(500));
     }
-    let usual = wait_for_container(&fleet, &cluster);
-    println!("{:6.1} s  the first container runs, after {usual:.1?}", begun.elapsed().as_secs_f64());
-    for cut in 1..=cuts {
+    wait_for_container(&fleet, &cluster);
+    let restart = || {
         fleet.ask(&["stop", UNIT]).unwrap();
         start().unwrap();
+    };
+    // The first start overlaps with the boot. With its duration, most cuts would come after the pull.
+    restart();
+    let usual = wait_for_container(&fleet, &cluster);
+    println!("{:6.1} s  a restart takes {usual:.1?}", begun.elapsed().as_secs_f64());
+    for cut in 1..=cuts {
+        restart();
         let before = disk.written(0).1;
         let moment = Duration::from_millis(random() % u64::try_from(usual.as_millis()).unwrap());
         thread::sleep(moment);

@@ -96,11 +96,12 @@ impl Field {
         self.random >> 33
     }
 
-    fn moment(&mut self, start: Duration) -> Moment {
+    /// The kinds take turns, so that a short run has each of them.
+    fn moment(&mut self, cut: u32, start: Duration) -> Moment {
         let some_ms = |random: u64, most: Duration| Duration::from_millis(random % most.as_millis() as u64);
-        match self.random() % 4 {
-            0 | 1 => Moment::Time(some_ms(self.random(), start * UPDATE_IN_STARTS)),
-            2 => Moment::Written(self.random() % (48 * MIB)),
+        match cut % 3 {
+            0 => Moment::Time(some_ms(self.random(), start * UPDATE_IN_STARTS)),
+            1 => Moment::Written(self.random() % (48 * MIB)),
             _ => Moment::Table(
                 1 + self.random() % TABLE_WRITES,
                 some_ms(self.random(), Duration::from_millis(40)),
@@ -139,18 +140,18 @@ impl Field {
                 (false, false) => return,
             }
         }
-        self.offer_next(None);
+        self.offer_next("shifted", self.number % 2 == 1);
     }
 
-    /// Makes the next release, with the difference to what runs if that is one of ours,
-    /// and offers it.
-    fn offer_next(&mut self, hook: Option<&str>) {
+    /// Makes and offers the next release. With `as_delta`, only a delta is served, unless the machine
+    /// still runs the image's own version.
+    fn offer_next(&mut self, hook: &str, as_delta: bool) {
         let runs = self.bench.seen().into_iter().next().map(|machine| machine.version);
-        let runs = runs.filter(|version| self.bench.dir().join(version).exists());
+        let runs = runs.filter(|version| as_delta && self.bench.dir().join(version).exists());
         self.number += 1;
         let (version, publisher) = (self.version(), &self.bench.publisher);
-        publisher.make_from(&image_dir(), &version, hook, runs.as_deref());
-        if hook.is_some() {
+        publisher.make_from(&image_dir(), &version, Some(hook), runs.as_deref());
+        if runs.is_some() {
             publisher.lose_whole(&version);
         }
         publisher.offer(&version);
@@ -160,7 +161,7 @@ impl Field {
 
     /// Waits for the moment, or until it cannot come any more.
     fn wait_for(&mut self, moment: Moment, start: Duration) {
-        let (begun, table, slots) = (Instant::now(), self.written(TABLE).0, self.written(SLOTS).1);
+        let (mut begun, table, slots) = (Instant::now(), self.written(TABLE).0, self.written(SLOTS).1);
         let mut looked = Instant::now();
         while begun.elapsed() < start * UPDATE_IN_STARTS * 2 {
             match moment {
@@ -172,7 +173,10 @@ impl Field {
                 Moment::Time(_) | Moment::Written(_) | Moment::Table(..) => {}
             }
             if looked.elapsed() > Duration::from_secs(2) {
+                // The machine is idle while a release is built, so that time does not count.
+                let paused = Instant::now();
                 self.keep_offering();
+                begun += paused.elapsed();
                 looked = Instant::now();
             }
             thread::sleep(Duration::from_millis(1));
@@ -235,7 +239,7 @@ impl Field {
     /// to one with another kernel that it can have as a difference alone.
     fn end(&mut self) {
         self.come_up();
-        self.offer_next(Some("kernel-other"));
+        self.offer_next("kernel-other", true);
         self.come_up();
         self.bench.cluster.machines[0].power_off();
         self.disk.cut(|| 0);
@@ -284,7 +288,7 @@ fn power_cuts_at_random_moments_of_an_update_leave_a_machine_that_boots() {
     let (mut field, start) = Field::new(seed);
     field.keep_offering();
     for number in 1..=cuts {
-        let moment = field.moment(start);
+        let moment = field.moment(number, start);
         field.wait_for(moment, start);
         field.cut(number, moment);
     }
