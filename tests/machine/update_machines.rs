@@ -3,7 +3,7 @@
 //!
 //! `PROA_IMAGE_DIR` names the folder of the image (build), `PROA_BIN` the binary whose
 //! commands serve and ask, `PROA_BAD_RELEASES` the bad releases to try, by the names
-//! of tests/releases (init-crash; `all` for every one).
+//! of tests/releases (`all` for every one).
 
 use proa_test_support::machines::{Bench, Seen, bad_releases, version};
 use proa_test_support::prerequisites::{has_image, image_dir};
@@ -27,7 +27,18 @@ fn a_bad_release_is_rolled_back_and_not_tried_again() {
 
 #[test]
 #[ignore = "long: make prove"]
-fn a_good_release_stays_and_a_bad_one_is_given_back_once() {
+fn a_good_release_stays_and_a_bad_kernel_is_rolled_back() {
+    update_and_roll_back(|name| name.starts_with("kernel-"));
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn a_good_release_stays_and_a_bad_userland_is_rolled_back() {
+    update_and_roll_back(|name| !name.starts_with("kernel-"));
+}
+
+/// Publishes a good release, and then each selected bad one.
+fn update_and_roll_back(is_selected: fn(&&str) -> bool) {
     let Some(bench) = boot() else { return };
     let good = version(1);
     bench.publisher.publish(&image_dir(), &good, Some("kernel-other"));
@@ -35,7 +46,8 @@ fn a_good_release_stays_and_a_bad_one_is_given_back_once() {
     bench.wait_for_table("it runs that and finds it good", |seen| is(seen, &good, "complete"));
     assert_eq!(bench.starts(0, 'A'), 1);
 
-    for (number, name) in bad_releases("init-crash").into_iter().enumerate() {
+    for (number, name) in bad_releases("kernel-panic,init-crash").into_iter().filter(is_selected).enumerate()
+    {
         assert_rollback(&bench, name, &version(number + 2), ['B', 'A']);
     }
 }
