@@ -5,7 +5,7 @@
 //!
 //! `PROA_IMAGE_DIR` names the folder of the image (build), `PROA_BIN` the binary whose
 //! commands serve and ask, `PROA_BAD_RELEASES` the bad releases to try, by the names
-//! of tests/releases (`all` for every one).
+//! of tests/releases (or `kernels`, `userlands` or `all`).
 
 mod background;
 mod load;

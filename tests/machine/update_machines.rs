@@ -3,7 +3,7 @@
 //!
 //! `PROA_IMAGE_DIR` names the folder of the image (build), `PROA_BIN` the binary whose
 //! commands serve and ask, `PROA_BAD_RELEASES` the bad releases to try, by the names
-//! of tests/releases (`all` for every one).
+//! of tests/releases (or `kernels`, `userlands` or `all`).
 
 use proa_test_support::machines::{Bench, Seen, bad_releases, version};
 use proa_test_support::prerequisites::{has_image, image_dir};
@@ -28,17 +28,17 @@ fn a_bad_release_is_rolled_back_and_not_tried_again() {
 #[test]
 #[ignore = "long: make prove"]
 fn a_good_release_stays_and_a_bad_kernel_is_rolled_back() {
-    update_and_roll_back(|name| name.starts_with("kernel-"));
+    update_and_roll_back("kernels");
 }
 
 #[test]
 #[ignore = "long: make prove"]
 fn a_good_release_stays_and_a_bad_userland_is_rolled_back() {
-    update_and_roll_back(|name| !name.starts_with("kernel-"));
+    update_and_roll_back("userlands");
 }
 
-/// Publishes a good release, and then each selected bad one.
-fn update_and_roll_back(is_selected: fn(&&str) -> bool) {
+/// Publishes a good release, and then each bad one of `group`.
+fn update_and_roll_back(group: &str) {
     let Some(bench) = boot() else { return };
     let good = version(1);
     bench.publisher.publish(&image_dir(), &good, Some("kernel-other"));
@@ -46,8 +46,7 @@ fn update_and_roll_back(is_selected: fn(&&str) -> bool) {
     bench.wait_for_table("it runs that and finds it good", |seen| is(seen, &good, "complete"));
     assert_eq!(bench.starts(0, 'A'), 1);
 
-    for (number, name) in bad_releases("kernel-panic,init-crash").into_iter().filter(is_selected).enumerate()
-    {
+    for (number, name) in bad_releases(group).into_iter().enumerate() {
         assert_rollback(&bench, name, &version(number + 2), ['B', 'A']);
     }
 }

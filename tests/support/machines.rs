@@ -27,15 +27,19 @@ pub const BAD_RELEASES: [&str; 8] = [
     "unit-dead",
 ];
 
-/// The bad releases to try: those that `PROA_BAD_RELEASES` names (`all` for every one),
-/// else `usual`.
+/// The bad releases that `PROA_BAD_RELEASES` selects, or else `usual`: a comma-separated list of
+/// names and of the groups `kernels`, `userlands` and `all`.
 pub fn bad_releases(usual: &str) -> Vec<&'static str> {
     let wanted = env::var("PROA_BAD_RELEASES").unwrap_or_else(|_| usual.to_owned());
-    let known = |name: &str| BAD_RELEASES.into_iter().find(|known| *known == name);
-    match wanted.as_str() {
-        "all" => BAD_RELEASES.to_vec(),
-        names => names.split(',').map(|name| known(name).unwrap_or_else(|| panic!("{name}?"))).collect(),
-    }
+    let select = |selector: &str| {
+        let selected = Vec::from_iter(BAD_RELEASES.into_iter().filter(|name| {
+            let group = if name.starts_with("kernel-") { "kernels" } else { "userlands" };
+            [*name, group, "all"].contains(&selector)
+        }));
+        assert!(!selected.is_empty(), "{selector} is not kernels, userlands, all or one of {BAD_RELEASES:?}");
+        selected
+    };
+    wanted.split(',').flat_map(select).collect()
 }
 
 /// The version of a test's release, above that of any image.
