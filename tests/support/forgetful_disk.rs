@@ -50,6 +50,9 @@ struct Inside {
     waiting_bytes: usize,
     /// Requests and bytes that were written into each of these.
     watched: Vec<(Range<u64>, u64, u64)>,
+    /// The disk stalls in a flush of writes to this range, after so many such flushes have completed.
+    stall: Option<(Range<u64>, u32)>,
+    is_stalled: bool,
 }
 
 impl ForgetfulDisk {
@@ -61,7 +64,15 @@ impl ForgetfulDisk {
         let file = OpenOptions::new().read(true).write(true).open(medium).unwrap();
         let bytes = file.metadata().unwrap().len();
         let watched = watched.into_iter().map(|range| (range, 0, 0)).collect();
-        let inside = Inside { medium: file, bytes, waiting: Vec::new(), waiting_bytes: 0, watched };
+        let inside = Inside {
+            medium: file,
+            bytes,
+            waiting: Vec::new(),
+            waiting_bytes: 0,
+            watched,
+            stall: None,
+            is_stalled: false,
+        };
         let inside = Arc::new(Mutex::new(inside));
         let connections = Arc::new(Mutex::new(Vec::new()));
         let (shared, threads) = (Arc::clone(&inside), Arc::clone(&connections));
@@ -88,6 +99,16 @@ impl ForgetfulDisk {
         (*requests, *bytes)
     }
 
+    /// Completes `flushes` flushes of writes to `range`, and stalls in the next. A cut then tears its writes.
+    pub fn stall_after(&self, flushes: u32, range: Range<u64>) {
+        self.inside.lock().unwrap().stall = Some((range, flushes));
+    }
+
+    /// Whether the flush that [`Self::stall_after`] selected has begun.
+    pub fn is_stalled(&self) -> bool {
+        self.inside.lock().unwrap().is_stalled
+    }
+
     /// What the power cut leaves of what was not flushed: of each write all, nothing,
     /// or some of its sectors. To be called when nobody uses the disk any more.
     pub fn cut(&self, mut random: impl FnMut() -> u64) -> Cut {
@@ -98,8 +119,8 @@ impl ForgetfulDisk {
         let mut cut = Cut::default();
         for (offset, bytes) in inside.take_waiting() {
             match random() % 8 {
-                0..4 => cut.lost += 1,
-                4..7 => {
+                0..4 if !inside.is_stalled => cut.lost += 1,
+                4..7 if !inside.is_stalled => {
                     inside.medium.write_all_at(&bytes, offset).unwrap();
                     cut.kept += 1;
                 }
@@ -151,6 +172,16 @@ impl Inside {
         Ok(())
     }
 
+    /// Counts a flush request, and returns whether the disk stalls in it.
+    fn stalls_in_flush(&mut self) -> bool {
+        let Some((range, flushes)) = &mut self.stall else { return false };
+        if self.waiting.iter().any(|(offset, _)| range.contains(offset)) {
+            self.is_stalled = *flushes == 0;
+            *flushes = flushes.saturating_sub(1);
+        }
+        self.is_stalled
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         let waiting = self.take_waiting();
         waiting.iter().try_for_each(|(offset, bytes)| self.medium.write_all_at(bytes, *offset))
@@ -197,6 +228,9 @@ fn serve(mut stream: UnixStream, inside: &Mutex<Inside>) -> io::Result<()> {
                 0
             }
             2 => return Ok(()),
+            3 if inside.lock().unwrap().stalls_in_flush() => {
+                return io::copy(&mut stream, &mut io::sink()).map(drop);
+            }
             3 => {
                 inside.lock().unwrap().flush()?;
                 0

@@ -4,6 +4,7 @@ mod cluster;
 mod power_cuts;
 mod recovery;
 mod tang;
+mod torn_headers;
 mod tpm;
 
 use std::ops::{Deref, DerefMut};

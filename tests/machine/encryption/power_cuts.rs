@@ -13,13 +13,14 @@ use crate::unattended::site::Site;
 const CUTS: usize = 10;
 
 /// The only machine of a site, while it has power.
-struct Powered {
-    host: Host,
-    disks: [ForgetfulDisk; 2],
+pub(super) struct Powered {
+    pub host: Host,
+    /// The system disk and the data disk.
+    pub disks: [ForgetfulDisk; 2],
 }
 
 impl Powered {
-    fn on(site: &Site) -> Self {
+    pub fn on(site: &Site) -> Self {
         let home = &site.operator.home;
         site.operator.attempt("rm -f *.nbd; ln -f 1.data data.disk");
         let disks = ["1.disk", "data.disk"].map(|name| ForgetfulDisk::serve(&home.join(name), Vec::new()));
@@ -38,13 +39,13 @@ impl Powered {
         Self { host: Host(machine, Some(tpm)), disks }
     }
 
-    fn cut(self, random: &mut fastrand::Rng) {
+    pub fn cut(self, random: &mut fastrand::Rng) {
         drop(self.host);
         println!("power cut: {:?}", self.disks.map(|disk| disk.cut(|| random.u64(..))));
     }
 }
 
-fn seeded() -> fastrand::Rng {
+pub(super) fn seeded() -> fastrand::Rng {
     let seed =
         std::env::var("PROA_SEED").ok().and_then(|it| it.parse().ok()).unwrap_or_else(|| fastrand::u64(..));
     println!("PROA_SEED={seed}");
