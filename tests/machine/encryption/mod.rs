@@ -2,6 +2,7 @@
 
 mod cluster;
 mod power_cuts;
+mod powered;
 mod recovery;
 mod tang;
 mod torn_headers;

@@ -7,7 +7,7 @@ use proa_test_support::console::PATIENCE;
 use proa_test_support::etcd::wait_within;
 use proa_test_support::forgetful_disk::ForgetfulDisk;
 
-use super::power_cuts::{Powered, seeded};
+use super::powered::{Powered, seeded};
 use super::{
     STATE_MIB, Server, check_markers, opens, search, single_site, wait_until_healthy, write_markers,
 };
@@ -93,8 +93,6 @@ fn tear_each_write_of_a_rotation(index: usize) {
         machine.host.hear("init: unlocked /var with the TPM");
         wait_until_healthy(&site);
         check_markers(&site);
-        // Each cut starts a new journal file, and the journal's size limit keeps only the last eight.
-        operator.run(&super::on_machine("echo line-in-the-log | systemd-cat; journalctl --sync"));
         operator.run(&rotate);
         assert!(opens(&site, 1, &new) && !opens(&site, 1, &old));
     }
