@@ -40,7 +40,9 @@ pub fn take_new_id(known: MachineId) -> io::Result<Option<MachineId>> {
     if fs::rename(journal(known), journal(new)).is_ok() {
         run("systemctl", &["restart", "systemd-journald.service"]);
     }
-    run("systemctl", &[&["--no-block", "try-restart"], &DAEMONS[..]].concat());
+    // systemctl queues one unit at a time. As a child of one of them, it would be killed before the rest.
+    let restart = ["--quiet", "--collect", "systemctl", "--no-block", "try-restart"];
+    run("systemd-run", &[&restart[..], &DAEMONS[..]].concat());
     Ok(Some(new))
 }
 
