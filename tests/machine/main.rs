@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod backups;
+mod clones;
 mod cluster;
 mod containers;
 mod containers_power;
