@@ -298,11 +298,9 @@ impl Replica {
     /// Starts a read round where raft would not drop it in silence.
     fn begin_read(&mut self) {
         let raft = &self.raw.raft;
-        let answers = match raft.state {
-            StateRole::Leader => raft.commit_to_current_term(),
-            StateRole::Follower => raft.leader_id != 0,
-            StateRole::Candidate | StateRole::PreCandidate => false,
-        };
+        // A leader drops reads until it has committed an entry of its term. A follower loses no time by waiting
+        // for that commit, because it must apply the entry before it serves the read.
+        let answers = raft.leader_id != 0 && raft.commit_to_current_term();
         if answers && let Some(context) = self.reads.begin() {
             self.raw.read_index(context);
         }

@@ -1,7 +1,7 @@
 //! A few members whose disks and network take no time.
 
 use proa_etcd_replica::eraftpb::{ConfState, EntryType, HardState, Message};
-use proa_etcd_replica::{Config, Output, Position, Replica, Start, decode_conf_change};
+use proa_etcd_replica::{Config, Output, Position, ReadReady, Replica, Start, decode_conf_change};
 
 /// The first members of a new cluster, with ids from 1.
 pub fn members<const COUNT: usize>() -> [Replica; COUNT] {
@@ -20,10 +20,11 @@ pub fn members<const COUNT: usize>() -> [Replica; COUNT] {
 }
 
 /// Does all a member wants done, at once; returns what it sends.
-fn perform(replica: &mut Replica) -> Vec<Message> {
+fn perform(replica: &mut Replica, completed_reads: &mut Vec<ReadReady>) -> Vec<Message> {
     let mut sent = Vec::new();
     loop {
-        let Output { send, writes, committed, .. } = replica.poll();
+        let Output { send, writes, committed, reads, .. } = replica.poll();
+        completed_reads.extend(reads);
         if send.is_empty() && writes.is_empty() && committed.is_empty() {
             return sent;
         }
@@ -42,13 +43,19 @@ fn perform(replica: &mut Replica) -> Vec<Message> {
 
 /// Lets them talk until nobody has anything to say; what does not arrive is lost.
 pub fn exchange(members: &mut [Replica], arrives: fn(&Message) -> bool) {
-    loop {
-        let messages: Vec<Message> = members.iter_mut().flat_map(perform).collect();
-        if messages.is_empty() {
-            return;
-        }
-        for message in messages.into_iter().filter(arrives) {
-            members[message.to as usize - 1].step(message).unwrap();
-        }
+    while round(members, arrives, &mut Vec::new()) {}
+}
+
+/// Delivers the messages that are due now. Returns whether there were any.
+pub fn round(
+    members: &mut [Replica],
+    arrives: fn(&Message) -> bool,
+    completed_reads: &mut Vec<ReadReady>,
+) -> bool {
+    let messages = Vec::from_iter(members.iter_mut().flat_map(|member| perform(member, completed_reads)));
+    let has_messages = !messages.is_empty();
+    for message in messages.into_iter().filter(arrives) {
+        members[message.to as usize - 1].step(message).unwrap();
     }
+    has_messages
 }
