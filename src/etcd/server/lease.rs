@@ -67,6 +67,15 @@ impl Deadlines {
         }
     }
 
+    /// [`Self::reconcile`] for one lease, of which the store has `stored`.
+    pub fn reconcile_one(&mut self, now: Millis, id: i64, stored: Option<Grant>) {
+        match stored {
+            Some(grant) if self.leases.get(&id).is_some_and(|known| known.grant == grant) => {}
+            Some(grant) => self.begin(now, grant),
+            None => _ = self.leases.remove(&id),
+        }
+    }
+
     /// Adds a lease that was just granted. One of the same id that is known here
     /// is an earlier one, revoked a moment ago.
     pub fn begin(&mut self, now: Millis, grant: Grant) {
@@ -191,5 +200,19 @@ mod tests {
         assert_eq!(deadlines.time_to_live(Millis(4_000), 1), None);
         assert_eq!(deadlines.time_to_live(Millis(4_000), 2).unwrap().left_s, 6);
         assert_eq!(deadlines.time_to_live(Millis(4_000), 3).unwrap().left_s, 10);
+    }
+
+    #[test]
+    fn reconciling_one_lease_equals_reconciling_all() {
+        let states = [None, Some(grant(1, 5)), Some(Grant { generation: 2, ..grant(1, 5) })];
+        let with_another = |lease: Option<Grant>| Vec::from_iter(lease.into_iter().chain([grant(2, 9)]));
+        for (known, stored) in states.into_iter().flat_map(|known| states.map(|stored| (known, stored))) {
+            let mut all = Deadlines::default();
+            all.reconcile(Millis(0), &with_another(known));
+            let mut one = all.clone();
+            all.reconcile(Millis(3000), &with_another(stored));
+            one.reconcile_one(Millis(3000), 1, stored);
+            assert_eq!(one.leases, all.leases, "{known:?}, then {stored:?}");
+        }
     }
 }

@@ -127,19 +127,25 @@ impl Lessor {
         decode_answer(self.node.ask_leader(question.encode()).await?)
     }
 
-    /// The leader's answer.
+    /// The leader's answer. It runs on the raft thread for a follower, so its cost must not grow with the leases.
     fn answer(&self, question: Question) -> Result<TimeToLive, EtcdError> {
-        self.follow_status();
+        let (Question::Renew(id) | Question::TimeToLive(id)) = question;
+        let status = self.node.status().borrow().clone();
+        if !status.is_leader || self.state().leads_in_term != Some(status.term) {
+            self.follow_status();
+        }
         let now = self.now();
         let mut state = self.state();
         if state.leads_in_term.is_none() {
             return Err(EtcdError::NotLeader);
         }
-        if let Some(left) = state.deadlines.ask(now, question) {
+        if state.reconciled == status.applied
+            && let Some(left) = state.deadlines.ask(now, question)
+        {
             return Ok(left);
         }
-        // It may have been granted a moment ago through another member.
-        state.deadlines.reconcile(now, &self.node.leases());
+        // It may have been granted or revoked a moment ago through another member.
+        state.deadlines.reconcile_one(now, id, self.node.lease(id));
         state.deadlines.ask(now, question).ok_or(EtcdError::LeaseNotFound)
     }
 
