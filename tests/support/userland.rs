@@ -107,7 +107,8 @@ impl Machine {
         command.args(["sh", "-euc", include_str!("userland.sh"), "machine"]);
         command.args([&self.folder, &tree, &fs::canonicalize(proa()).unwrap(), &self.cgroup]).arg(GATEWAY);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let outer = self.outer.insert(command.spawn().unwrap());
+        // unshare ignores SIGINT and SIGTERM, so the machine would outlive an interrupted test.
+        let outer = self.outer.insert(proa_qemu::spawn::spawn(command, None).unwrap());
         self.systemd = wait_for("systemd", || {
             if let Some(status) = outer.try_wait().unwrap() {
                 panic!("{status}: {}", fs::read_to_string(self.folder.join("log")).unwrap());
