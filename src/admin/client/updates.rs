@@ -100,6 +100,10 @@ pub async fn follow(cluster: &Cluster, version: &str) -> Result {
                     (false, format!("checking the health of {version}"))
                 }
                 Some(it) if it.version == version => (true, format!("running {version}")),
+                // Its last error is from a check before this release was published.
+                Some(it) if it.update.state == "idle" && !shown.contains_key(&machine.id) => {
+                    (false, "idle".into())
+                }
                 Some(it) => (it.update.state == NEEDS_REBOOT && !it.update.reboots, describe(it)),
             };
             pending.retain(|it| !is_done || it.id != machine.id);

@@ -54,7 +54,8 @@ fn machines_install_themselves_serve_the_demo_encrypted_and_one_updates_without_
 #[ignore = "long: make prove"]
 fn the_installed_cluster_distributes_a_release_and_all_machines_update_without_a_failed_request() {
     with_update("127.0.0.1:2388", |Site { operator, .. }, _| {
-        operator.expect(&format!("proactl update publish --yes {VERSION}"), "[3/3]");
+        let progress = operator.run(&format!("proactl update publish --yes {VERSION}"));
+        assert!(progress.contains("[3/3]") && !progress.contains("error-"), "{progress}");
         operator.expect("proactl update status", &format!("3 of 3 machines run {VERSION}"));
     });
 }
