@@ -13,16 +13,9 @@ fn is(seen: &[Seen], version: &str, status: &str) -> bool {
     matches!(seen, [machine] if machine.version == version && machine.status == status)
 }
 
-fn boot() -> Option<Bench> {
-    let bench = has_image().then(|| Bench::boot(1, |_, _| {}))?;
-    bench.wait_for_table("the machine asks for updates", |seen| seen.len() == 1);
-    Some(bench)
-}
-
 #[test]
 fn a_bad_release_is_rolled_back_and_not_tried_again() {
-    let Some(bench) = boot() else { return };
-    assert_rollback(&bench, "init-crash", &version(1), ['A', 'B']);
+    update_and_roll_back("init-crash");
 }
 
 #[test]
@@ -39,7 +32,11 @@ fn a_good_release_stays_and_a_bad_userland_is_rolled_back() {
 
 /// Publishes a good release, and then each bad one of `group`.
 fn update_and_roll_back(group: &str) {
-    let Some(bench) = boot() else { return };
+    if !has_image() {
+        return;
+    }
+    let bench = Bench::boot(1, |_, _| {});
+    bench.wait_for_table("the machine asks for updates", |seen| seen.len() == 1);
     let good = version(1);
     bench.publisher.publish(&image_dir(), &good, Some("kernel-other"));
     bench.note(&format!("release {good} is published, with another kernel"));
@@ -47,13 +44,13 @@ fn update_and_roll_back(group: &str) {
     assert_eq!(bench.starts(0, 'A'), 1);
 
     for (number, name) in bad_releases(group).into_iter().enumerate() {
-        assert_rollback(&bench, name, &version(number + 2), ['B', 'A']);
+        assert_rollback(&bench, name, &version(number + 2));
     }
 }
 
-/// Publishes the bad release `name` to a machine that runs `good_slot`.
-fn assert_rollback(bench: &Bench, name: &str, version: &str, [good_slot, bad_slot]: [char; 2]) {
-    let starts = || [good_slot, bad_slot].map(|slot| bench.starts(0, slot));
+/// Publishes the bad release `name` to a machine that runs slot B.
+fn assert_rollback(bench: &Bench, name: &str, version: &str) {
+    let starts = || ['B', 'A'].map(|slot| bench.starts(0, slot));
     let (before, good) = (starts(), bench.seen().remove(0).version);
     bench.publisher.publish(&image_dir(), version, Some(name));
     bench.note(&format!("release {version} is published: {name}"));
