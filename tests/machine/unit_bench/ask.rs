@@ -87,11 +87,17 @@ impl Bench {
         if let Err(why) = self.fleetctl(&words) {
             self.left.push(format!("fleetctl destroy: {why}"));
         }
-        // conmon removes a container after its unit has stopped.
-        let (deadline, mut left) = (Instant::now() + REMOVAL_TIMEOUT, self.ask(LOOK_FOR_LEFT));
-        while !left.is_empty() && Instant::now() < deadline {
-            left = self.ask(LOOK_FOR_LEFT);
-        }
+        // conmon removes a container after its unit has stopped. Under emulation, one poll can outlast the
+        // timeout, so only a poll that starts after the deadline shows a leak.
+        let destroyed = Instant::now();
+        let left = loop {
+            let start = destroyed.elapsed();
+            let left = self.ask(LOOK_FOR_LEFT);
+            self.note(&format!("{} leftovers in the poll that began {start:.0?} after destroy", left.len()));
+            if left.is_empty() || start >= REMOVAL_TIMEOUT {
+                break left;
+            }
+        };
         for line in &left {
             println!("  left     {line}");
         }
