@@ -1,6 +1,7 @@
 //! Boots a machine for each CoreOS and Ignition file below `PROA_PROVISIONING_FILES`.
 //!
 //! The machines have no route out, so files that need a download are only listed. Data disks are loop devices.
+//! They have no cluster key either, so a file that requests encryption must stop the first boot.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -88,21 +89,34 @@ fn the_files_users_and_units_of_accepted_files_exist() {
         let error = machine.wait_for("cat /run/proa/provision-error || { ! systemctl -q is-active provision && systemctl -q is-active provision-prepare; }");
         let address = machine.address().parse().ok();
         config.substitute(&Addresses { private_ipv4: address, public_ipv4: address, ..Addresses::default() });
-        let missing = if error.is_empty() { missing_parts(&machine, &config) } else { vec![error] };
+        let problems = find_problems(&machine, &config, &error);
         println!(
             "{:8} {} {}",
-            if missing.is_empty() { "ok" } else { "FAILED" },
+            if problems.is_empty() { "ok" } else { "FAILED" },
             path.display(),
-            missing.join(", ")
+            problems.join(", ")
         );
         print!(
             "{}",
             machine.ask("grep -so '[^\"]* is not started' /var/lib/proa/provision/applied.json; true")
         );
-        failures += usize::from(!missing.is_empty());
+        failures += usize::from(!problems.is_empty());
     }
-    println!("{} of {total} machines have everything", total - failures);
+    println!("{} of {total} machines are as expected", total - failures);
     assert!(total > 0 && failures == 0);
+}
+
+/// Compares a machine with its configuration. `error` is that of its first boot, or empty.
+fn find_problems(machine: &Machine, config: &Config, error: &str) -> Vec<String> {
+    let missing = missing_parts(machine, config);
+    if !config.parameters.iter().any(|it| it.starts_with("proa.encrypt=")) {
+        return if error.is_empty() { missing } else { vec![error.to_owned()] };
+    }
+    if !error.contains("encryption requires a cluster key") {
+        return vec![format!("expected an error about the cluster key, got {error:?}")];
+    }
+    let written = config.files.keys().filter(|path| !missing.contains(path));
+    written.map(|path| format!("{path} is on the unencrypted disk")).collect()
 }
 
 fn missing_parts(machine: &Machine, config: &Config) -> Vec<String> {
