@@ -86,13 +86,19 @@ pub fn run(job: &Job, variables: &[String], timeout_s: u64, log: &Path) -> io::R
     let output = String::from_utf8_lossy(&fs::read(log)?).into_owned();
     let verdict = match libc::WIFEXITED(status).then(|| libc::WEXITSTATUS(status)) {
         Some(0) if output.contains("SKIPPED ") => Verdict::Skipped,
-        Some(0) => Verdict::Passed,
+        Some(0) if !has_selected_no_test(&output) => Verdict::Passed,
         Some(TIMED_OUT) => Verdict::Timeout,
         Some(_) | None => Verdict::Failed,
     };
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
     let cpu_s = seconds(usage.ru_utime) + seconds(usage.ru_stime);
     Ok(Outcome { verdict, wall_s: start.elapsed().as_secs_f64(), cpu_s, output })
+}
+
+/// A test binary succeeds if its filter matches nothing, for example after a test is renamed.
+fn has_selected_no_test(output: &str) -> bool {
+    let mut results = output.lines().filter_map(|line| line.strip_prefix("test result: ")).peekable();
+    results.peek().is_some() && results.all(|result| result.starts_with("ok. 0 passed"))
 }
 
 #[cfg(test)]
@@ -106,6 +112,8 @@ mod tests {
             ("test $A = 1", 60, Verdict::Passed),
             ("echo SKIPPED a: requires b >&2", 60, Verdict::Skipped),
             ("echo SKIPPED a; false", 60, Verdict::Failed),
+            ("echo test result: ok. 0 passed", 60, Verdict::Failed),
+            ("echo test result: ok. 0 passed; echo test result: ok. 1 passed", 60, Verdict::Passed),
             ("kill -9 $$", 60, Verdict::Failed),
             ("sleep 60", 1, Verdict::Timeout),
         ] {
