@@ -3,8 +3,10 @@
 use std::{
     fs,
     net::{TcpListener, UdpSocket},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::Path,
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use proa_qemu::{
@@ -45,7 +47,23 @@ fn with_application(
     let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
     let addresses = addresses.each_ref().map(String::as_str);
     wait_for_pages(&addresses);
-    test(&mut bench, &addresses);
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| test(&mut bench, &addresses))) {
+        print_network_logs(&bench);
+        resume_unwind(panic);
+    }
+}
+
+/// Prints each machine's console, with the journal of the units that carry requests.
+fn print_network_logs(bench: &Bench) {
+    start_on_all_machines(bench, "logs", "journalctl --no-pager -u netd -u netd-proxy -u floating-ip");
+    // A machine may be off or hung.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    for machine in &bench.cluster.machines {
+        while !machine.serial_text().contains("logs is done") && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(500));
+        }
+        println!("--- console of {}:\n{}", machine.name(), machine.serial_text());
+    }
 }
 
 /// Runs fleetctl with a new file as its last argument.
@@ -63,12 +81,16 @@ fn up(bench: &Bench, variables: &str) -> Result<String, String> {
         .map_err(|error| format!("{error}\n{:?}\n{}", bench.fleet(0).ask(&["list-units"]), bench.consoles()))
 }
 
-/// Runs a script on all machines, and returns their consoles once it has succeeded.
-fn on_all_machines(bench: &Bench, name: &str, script: &str) -> Vec<String> {
+fn start_on_all_machines(bench: &Bench, name: &str, script: &str) {
     let unit = format!(
         "[Service]\nRemainAfterExit=yes\nExecStart=/bin/sh -ec 'exec >/dev/console; {script}; echo {name} is done'\n[X-Fleet]\nGlobal=true\n"
     );
     with_file(bench, "start --no-block", &format!("{name}.service"), &unit).unwrap();
+}
+
+/// Runs a script on all machines, and returns their consoles once it has succeeded.
+fn on_all_machines(bench: &Bench, name: &str, script: &str) -> Vec<String> {
+    start_on_all_machines(bench, name, script);
     bench.wait_for(name, || {
         let consoles: Vec<_> = bench.cluster.machines.iter().map(|machine| machine.serial_text()).collect();
         consoles
