@@ -8,9 +8,12 @@ use crate::{
     disks::device,
     error::StartError,
     mounts::{self, in_new_root, told},
-    network, sys,
+    network,
+    provisioning::URL_PARAMETERS,
+    sys,
 };
 use proa_base::{cmdline, text::decode_any};
+use proa_config::change::NETWORK;
 use proa_update_disk::Slots;
 use std::{fs, io, path::Path};
 
@@ -29,6 +32,9 @@ pub const LOADER_FILE: &str = "/run/proa/loader-cmdline";
 /// Keys of words that were wanted before the file is read: by the kernel, and to find
 /// the disk that it is on.
 const TOO_LATE: [&str; 3] = ["console", "memmap", "proa.disk"];
+
+/// Parameters without a namespace that systemd or the provisioning agent reads.
+const USERSPACE: [&str; 7] = ["debug", "ds", "emergency", "fstab", "quiet", "rescue", "single"];
 
 /// Mounts the boot partition of this disk read-only, and puts its words before those of
 /// the kernel command line, which are stronger. A machine boots without them, too.
@@ -86,6 +92,11 @@ fn add_words(file: &Path) -> Result<(), StartError> {
         }
     }
     too_late(&words).for_each(|fault| console::say(format_args!("{WORDS_FILE}, {fault}")));
+    for key in linux_parameters(&words) {
+        console::say(format_args!(
+            "{WORDS_FILE}, {key}: Linux does not read this file; set its parameters in the boot loader"
+        ));
+    }
     if !words.is_empty() {
         put_over_command_line(|line| words + line)?;
     }
@@ -120,6 +131,19 @@ fn too_late(words: &str) -> impl Iterator<Item = String> {
     })
 }
 
+/// The parameters that seem to be meant for Linux itself. They are no error, because a unit may test for any name.
+fn linux_parameters(words: &str) -> Vec<String> {
+    let known = [&TOO_LATE[..], &USERSPACE, &NETWORK, &URL_PARAMETERS].concat();
+    let keys = cmdline::parse(&cluster_key::split(words).rest).into_iter().map(|word| word.key);
+    // Anything else could be a part of a mistyped secret.
+    let is_name = |key: &str| {
+        key.len() <= 32 && key.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-')
+    };
+    keys.filter(|key| is_name(key) && !known.contains(&key.as_str()))
+        .map(|key| key.replace('-', "_"))
+        .collect()
+}
+
 /// Whether these can be a machine's words for the kernel command line.
 ///
 /// # Errors
@@ -131,7 +155,15 @@ pub fn check_words(words: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_words, decode_any, lines};
+    use super::{check_words, decode_any, lines, linux_parameters};
+
+    #[test]
+    fn parameters_of_linux_are_reported_but_not_refused() {
+        let words =
+            "init_on_alloc=0 proa.autologin ip=dhcp nosmt e1000.debug=1 ds=nocloud rescue Secret+Text";
+        assert_eq!(linux_parameters(words), ["init_on_alloc", "nosmt"]);
+        assert_eq!(check_words(words), Ok(()));
+    }
 
     #[test]
     fn lines_with_words_are_read() {

@@ -128,7 +128,7 @@ fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result
         console::say(format_args!("only /var is writable: {}", console::chain(&error)));
     }
     directories::bind();
-    tell(sysctl::size_conntrack());
+    tell(sysctl::size_conntrack(words));
     tell(sysctl::apply_defaults());
     tell(udev::mark_boot_disk(slots.disk().path()));
     check_config_trial();

@@ -1,6 +1,7 @@
 //! Applies the image's default sysctls, so that systemd-sysctl runs only on machines that have their own.
 
 use crate::mounts::{MountError, in_new_root, told};
+use proa_base::cmdline::{self, Word};
 use std::{fs, path::Path};
 
 const DEFAULTS: &str = "usr/lib/sysctl.d/50-default.conf";
@@ -22,10 +23,11 @@ fn conntrack_entries(meminfo: &str) -> Option<u64> {
 ///
 /// # Errors
 /// The first value that the kernel refused.
-pub fn size_conntrack() -> Result<(), MountError> {
+pub fn size_conntrack(words: &[Word]) -> Result<(), MountError> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let entries = conntrack_entries(&read("/proc/meminfo")).unwrap_or(0);
-    for (path, value) in [(CONNTRACK_LIMIT, entries), (CONNTRACK_BUCKETS, entries / 2)] {
+    let buckets = if cmdline::last(words, "nf-conntrack.hashsize").is_some() { 0 } else { entries / 2 };
+    for (path, value) in [(CONNTRACK_LIMIT, entries), (CONNTRACK_BUCKETS, buckets)] {
         if read(path).trim().parse().is_ok_and(|current: u64| current < value) {
             told(fs::write(path, value.to_string()), "write", Path::new(path))?;
         }

@@ -9,6 +9,7 @@ defaults() {
     [ "$(sysctl -n kernel.pid_max)" = 4194304 ]
     [ "$(sysctl -n net.netfilter.nf_conntrack_max)" -ge 30000 ]
     modprobe -a overlay br_netfilter fs-xfs
+    nft --check 'table inet own { chain limits { ct count over 5 quota 5 mbytes; }; }'
     if modprobe no-such-driver; then false; fi
     ls /dev/net/tun /dev/loop-control /dev/btrfs-control /proc/sys/net/{bridge,netfilter/nf_conntrack_max}
     udevadm settle
@@ -21,7 +22,7 @@ disks() {
     udevadm wait --settle /dev/vdb6
     mkfs.xfs -q -L xfs /dev/vdb1
     mkfs.btrfs -q -L btrfs /dev/vdb2
-    mkfs.ext4 -q -L ext4 /dev/vdb3
+    mkfs.ext4 -q -O quota -L ext4 /dev/vdb3
     mkswap -L swap /dev/vdb4
     mdadm --create --run /dev/md/mirror --level=1 --bitmap=none --raid-devices=2 /dev/vdb[56]
     mkfs.ext4 -q -L mirror /dev/md/mirror
@@ -66,6 +67,8 @@ LABEL=swap none swap defaults
 LABEL=missing /missing ext4 x-systemd.device-timeout=1
 10.0.2.2:/export /srv/nfs nfs defaults
 END
+    mount -o remount,rw /boot
+    echo nf_conntrack.hashsize=4096 transparent_hugepage=never >>/boot/cmdline.txt
     echo vm.max_map_count=262144 >/etc/sysctl.d/90-own.conf
     printf '[Match]\nName=enp0s3\n[Network]\nDHCP=yes\nAddress=10.7.0.1/24\n' >/etc/systemd/network/00-own.network
     printf '[Match]\nMACAddress=52:54:00:00:00:02\n[Link]\nName=storage\n' >/etc/systemd/network/10-own.link
@@ -88,6 +91,7 @@ after_reboot() {
     grep vdb4 /proc/swaps
     echo fstab >>/srv/nfs/log
     [ "$(sysctl -n vm.max_map_count)" = 262144 ]
+    [ "$(sysctl -n net.netfilter.nf_conntrack_buckets)" = 4096 ]
     ip address show eth0 | grep 10.7.0.1
     ip link show storage
     openssl verify /etc/ssl/certs/own.pem

@@ -53,6 +53,7 @@ fn a_machine_mounts_its_disks_repairs_var_and_obeys_its_hypervisor() {
     let disk = File::options().write(true).open(place.path("system")).unwrap();
     disk.write_all_at(&[0; 1024], offset.parse::<u64>().unwrap() + 1024).unwrap();
     let mut machine = boot(&place, &image, accel);
+    machine.hear("transparent_hugepage: Linux does not read this file");
     machine.hear("e2fsck repaired /var");
     machine.log_in();
     run(&mut machine, "after_reboot");
