@@ -86,12 +86,33 @@ impl<'a> Supervisor<'a> {
     pub fn run(&self, lifecycle: &Lifecycle) -> Result<End, Error> {
         let monitor =
             lifecycle.readiness.as_ref().map(|check| Monitor::new(&self.container, &self.status, check));
-        let end = self.run_until_stop(lifecycle, monitor).map_err(Error::io("start the readiness check"))?;
+        let end = thread::scope(|scope| {
+            // Closing the writer ends the thread.
+            let (cancel, _writer) = io::pipe()?;
+            thread::Builder::new().spawn_scoped(scope, move || self.watch_freezer(cancel.as_fd()))?;
+            self.run_until_stop(lifecycle, monitor)
+        });
+        let end = end.map_err(Error::io("start the supervisor's threads"))?;
         match end {
             End::Exited => network::detach(&self.replica.unit),
             End::StopRequested | End::PostStartFailed | End::NetworkLost => self.stop(),
         }
         Ok(end)
+    }
+
+    /// Limits the delay that a freeze adds to a requested stop. The other threads may be unable to: if the freeze
+    /// begins while crun starts a check or a hook, crun blocks until the thaw.
+    fn watch_freezer(&self, cancel: BorrowedFd) {
+        if readable(&[cancel, self.termination], None) == Some(1) {
+            self.begin_stop();
+            let mut unlimited = Duration::MAX;
+            self.container.freezer.poll(&[cancel], &mut unlimited);
+        }
+    }
+
+    fn begin_stop(&self) {
+        let limit_ms = stop_limit_ms(&self.replica.instance.container);
+        self.container.freezer.begin_stop(Duration::from_millis(limit_ms));
     }
 
     /// Runs the hooks and the checks. The readiness check continues during `pre_stop`, which may be a switchover.
@@ -132,7 +153,7 @@ impl<'a> Supervisor<'a> {
     /// A failure must not prevent the stop: nobody could repeat it during a reboot.
     fn pre_stop(&self, hooks: &[Hook]) {
         let (container, settings) = (&self.container, &self.replica.instance.container);
-        container.freezer.begin_stop(Duration::from_millis(stop_limit_ms(settings)));
+        self.begin_stop();
         container.freezer.wait_for_thaw(&[container.init.as_fd()]);
         let timeout_ms = pre_stop_timeout_ms(settings);
         if let Err(failure) = hooks::run(container, "pre_stop", hooks, timeout_ms, container.init.as_fd()) {

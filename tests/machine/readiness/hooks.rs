@@ -70,6 +70,28 @@ fn a_freeze_suspends_checks_and_delays_a_stop(machine: &Machine) {
 }
 
 #[test]
+fn a_stop_ends_a_freeze_that_has_blocked_the_start_of_a_check() {
+    let Some(cluster) = Cluster::start(1, "") else { return };
+    let machine = &cluster.machines[0];
+    machine.import_busybox("bb");
+    let keys = "command: sleep 999, healthcheck: {test: [CMD, 'true'], interval: 1ms}, \
+                pre_stop: [{command: echo flushed}], deploy: {update_config: {monitor: 1s}}";
+    machine.write("/shop/compose.yaml", format!("services: {{web: {{{BASE}, {keys}}}}}"));
+    expect(machine, "fleetctl up /shop", 0, &[]);
+    let cgroup = machine.ask("find /sys/fs/cgroup -path '*/shop-web@1.service*/libpod-*' -type d -prune");
+    // Repeats the freeze until it has caught crun's child between joining the cgroup and executing the check.
+    machine.wait_for(&format!(
+        r#"cd '{}' && echo 1 >cgroup.freeze && sleep 0.1 && grep -x 'frozen 1' cgroup.events &&
+           pgrep -f '^/usr/bin/crun exec' | grep -xFf cgroup.procs &&
+           [ "$(pgrep -cf '^/usr/bin/crun exec')" -gt 1 ] || {{ echo 0 >cgroup.freeze; false; }}"#,
+        cgroup.trim()
+    ));
+    machine.ask("systemctl stop shop-web@1");
+    let log = log(machine);
+    assert!(log.contains("the container is frozen") && log.contains("flushed\n"), "{log}");
+}
+
+#[test]
 #[ignore = "waits for two timeouts: make prove STAGES=volumes"]
 fn a_stop_outlasts_an_endless_freeze_and_an_endless_hook() {
     let Some(cluster) = Cluster::start(1, "") else { return };
