@@ -100,10 +100,12 @@ impl<'a> Supervisor<'a> {
         Ok(end)
     }
 
-    /// Limits the delay that a freeze adds to a requested stop. The other threads may be unable to: if the freeze
+    /// Limits the delay that a freeze adds to a stop. The other threads may be unable to: if the freeze
     /// begins while crun starts a check or a hook, crun blocks until the thaw.
     fn watch_freezer(&self, cancel: BorrowedFd) {
-        if readable(&[cancel, self.termination], None) == Some(1) {
+        let mut watched = vec![cancel, self.termination];
+        watched.extend(self.network_owner);
+        if readable(&watched, None).is_some_and(|index| index > 0) {
             self.begin_stop();
             let mut unlimited = Duration::MAX;
             self.container.freezer.poll(&[cancel], &mut unlimited);
