@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::wire::{self, Body, full};
-use crate::{About, Error, Result, UNREACHABLE};
+use crate::{About, Error, Result, UNREACHABLE, liveness};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for further endpoints after one that is ready. Their machines can still be reached through that one.
@@ -236,7 +236,8 @@ impl Peer<'_> {
         if self.cluster.context.endpoints.len() > 1 {
             self.open(Route::Ping, "").await?;
         }
-        let response = wire::send(&self.endpoints()[0], self.cluster.tls.as_ref(), request.body(body)?).await;
+        let response =
+            liveness::send(&self.endpoints()[0], self.cluster.tls.as_ref(), request.body(body)?).await;
         self.named(wire::accept(self.named(response)?).await)
     }
 

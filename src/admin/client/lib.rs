@@ -15,6 +15,7 @@ pub mod dashboard;
 mod error;
 pub mod identity;
 pub mod init;
+mod liveness;
 pub mod observe;
 pub mod power;
 pub mod recovery;

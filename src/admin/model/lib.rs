@@ -7,6 +7,7 @@ pub mod doctor;
 pub mod images;
 pub mod inventory;
 pub mod keys;
+pub mod liveness;
 pub mod logs;
 pub mod metrics;
 pub mod quorum;

@@ -87,6 +87,10 @@ impl Drop for Site {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("{}", self.operator.attempt("proactl status; proactl logs -n 30").1);
+            println!("{}", self.operator.attempt("proactl logs --previous-boot -n 30").1);
+            for machine in &self.cluster.machines {
+                println!("== console of {}\n{}", machine.name(), machine.serial_text());
+            }
         }
     }
 }
@@ -291,4 +295,26 @@ fn a_released_cluster_keeps_its_secrets_volume_and_addresses_through_an_update()
             &["Visits"],
         );
     }
+}
+
+#[test]
+#[ignore = "long: make prove"]
+fn a_request_fails_when_its_machine_loses_power_behind_a_released_endpoint() {
+    // This release forwards requests without TCP keepalive.
+    let Some(image) = released::unpack("e98032c") else { return };
+    let Site { operator, cluster, .. } = &mut Site::boot_image(image.path(), "", Some("key.txt"));
+    wait_until_healthy(operator, 3);
+    operator.run("echo text >file; proactl exec -m $M3 fsfreeze --freeze /var");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            operator.expect_error("timeout 300 proactl cp file $M3:/var/tmp/file", "may have taken effect")
+        });
+        operator.wait_for(
+            "proactl exec -m $M3 sh -c 'grep -h State /proc/$(systemctl show -P MainPID proad)/task/*/status'",
+            &["disk sleep"],
+        );
+        cluster.machines[2].power_off();
+        cluster.machines[2].power_on().unwrap();
+    });
+    operator.wait_for("proactl cp file $M3:/var/tmp/file; proactl exec -m $M3 cat /var/tmp/file", &["text"]);
 }
