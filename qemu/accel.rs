@@ -71,20 +71,30 @@ impl Accel {
     }
 
     /// QEMU's CPU model. The emulator copies byte by byte with ERMS, and the other features slow down its MMU.
+    ///
+    /// It also lacks CMPXCHG16B, which QEMU 7.2 emulates wrongly: the instruction can leave an earlier operand in
+    /// RFLAGS. Linux uses it for every slab allocation. An interrupt right after it then crashes the kernel, or sets
+    /// the direction flag and so corrupts memory.
     pub fn cpu(self) -> &'static str {
         match self {
             Self::Kvm => "max",
-            Self::Tcg => "max,erms=off,fsrm=off,la57=off,mpx=off,pku=off,smap=off",
+            Self::Tcg => "max,erms=off,fsrm=off,la57=off,mpx=off,pku=off,smap=off,cx16=off",
         }
     }
 
-    /// The kernel parameters of a direct boot: the image's defaults, and those that make emulation faster.
+    /// The CPU model for a boot with [`Self::kernel_parameters`], which hide CMPXCHG16B only from the kernel.
+    /// Containers built for x86-64-v2 do not start without it.
+    pub fn direct_boot_cpu(self) -> &'static str {
+        self.cpu().trim_end_matches(",cx16=off")
+    }
+
+    /// The kernel parameters of a direct boot: the image's defaults, and those for emulation.
     pub fn kernel_parameters(self) -> String {
         let defaults = include_str!("../buildroot/kernel-parameters.txt").lines();
         // With randomized addresses, QEMU translates every program again each time it starts, which triples the
-        // start time of a container. The timer check panics if the host is busy.
+        // start time of a container. The timer check panics if the host is busy. See `cpu` for CX16.
         let emulation = format!(
-            "norandmaps init_on_alloc=0 mitigations=off cryptomgr.notests no_timer_check {SCALAR_SHA}"
+            "norandmaps init_on_alloc=0 mitigations=off cryptomgr.notests no_timer_check clearcpuid=cx16 {SCALAR_SHA}"
         );
         let lines = defaults.filter(|line| !line.is_empty() && !line.starts_with('#'));
         lines.chain((self == Self::Tcg).then_some(emulation.as_str())).collect::<Vec<_>>().join(" ")

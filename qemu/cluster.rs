@@ -132,4 +132,12 @@ mod tests {
             assert!(line.contains(weakened) && !command_line(3, Accel::Kvm, "").contains(weakened));
         }
     }
+
+    #[test]
+    fn an_emulated_kernel_never_uses_cmpxchg16b_and_the_containers_of_a_direct_boot_can() {
+        assert!(Accel::Tcg.cpu().contains("cx16=off"));
+        assert!(command_line(3, Accel::Tcg, "").contains(" clearcpuid=cx16 "));
+        assert!(!Accel::Tcg.direct_boot_cpu().contains("cx16"));
+        assert!(!format!("{} {}", Accel::Kvm.cpu(), command_line(3, Accel::Kvm, "")).contains("cx16"));
+    }
 }

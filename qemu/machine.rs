@@ -223,7 +223,7 @@ impl Machine {
         // byte code, a second each under emulation. Unused controllers would each load their drivers.
         add("-machine", "q35,sata=off,smbus=off");
         add("-accel", self.plan.accel.name());
-        add("-cpu", self.plan.accel.cpu());
+        add("-cpu", self.plan.accel.direct_boot_cpu());
         add("-m", &self.memory_mib.to_string());
         add("-display", "none");
         add("-kernel", &self.plan.image.kernel().display().to_string());
