@@ -287,7 +287,12 @@ fn a_released_cluster_keeps_its_secrets_volume_and_addresses_through_an_update()
 
     operator.expect("proactl update publish --yes ../1000.0.1", "[3/3]");
     operator.expect("proactl update status", "3 of 3 machines run 1000.0.1");
-    assert!(cluster.machines.iter().all(|machine| machine.serial_text().contains("starting kernel")));
+    for machine in &cluster.machines {
+        let console = machine.serial_text();
+        assert!(console.contains("starting kernel"));
+        let boots = console.matches("ready after another").count();
+        assert_eq!(boots, 2, "{} must reboot only for the update", machine.name());
+    }
     operator.wait_for(state, &[&before]);
     for machine in &cluster.machines {
         operator.wait_for(
