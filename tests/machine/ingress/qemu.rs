@@ -55,8 +55,14 @@ fn with_application(
 
 /// Prints each machine's console, with the journal of the units that carry requests.
 fn print_network_logs(bench: &Bench) {
-    start_on_all_machines(bench, "logs", "journalctl --no-pager -u netd -u netd-proxy -u floating-ip");
-    // A machine may be off or hung.
+    let path = bench.dir().join("logs.service");
+    fs::write(&path, global_unit("logs", "journalctl --no-pager -u netd -u netd-proxy -u floating-ip"))
+        .unwrap();
+    // Any machine may be off or hung.
+    let start = ["start", "--no-block", path.to_str().unwrap()];
+    if !(0..bench.cluster.machines.len()).any(|index| bench.fleet(index).ask(&start).is_ok()) {
+        println!("no machine accepted the unit that prints the journal");
+    }
     let deadline = Instant::now() + Duration::from_secs(60);
     for machine in &bench.cluster.machines {
         while !machine.serial_text().contains("logs is done") && Instant::now() < deadline {
@@ -81,16 +87,16 @@ fn up(bench: &Bench, variables: &str) -> Result<String, String> {
         .map_err(|error| format!("{error}\n{:?}\n{}", bench.fleet(0).ask(&["list-units"]), bench.consoles()))
 }
 
-fn start_on_all_machines(bench: &Bench, name: &str, script: &str) {
-    let unit = format!(
+/// A unit that runs `script` on every machine, with its output on the console.
+fn global_unit(name: &str, script: &str) -> String {
+    format!(
         "[Service]\nRemainAfterExit=yes\nExecStart=/bin/sh -ec 'exec >/dev/console; {script}; echo {name} is done'\n[X-Fleet]\nGlobal=true\n"
-    );
-    with_file(bench, "start --no-block", &format!("{name}.service"), &unit).unwrap();
+    )
 }
 
 /// Runs a script on all machines, and returns their consoles once it has succeeded.
 fn on_all_machines(bench: &Bench, name: &str, script: &str) -> Vec<String> {
-    start_on_all_machines(bench, name, script);
+    with_file(bench, "start --no-block", &format!("{name}.service"), &global_unit(name, script)).unwrap();
     bench.wait_for(name, || {
         let consoles: Vec<_> = bench.cluster.machines.iter().map(|machine| machine.serial_text()).collect();
         consoles
