@@ -8,7 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proa_admin_model::config::UserData;
+use proa_admin_model::config::{Change, UserData};
+use proa_admin_model::encryption::Policy;
 use proa_provision_agent::{live, source::Includes};
 use proa_provision_model::{Addresses, Config, Entry, Kind, SecretBytes};
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image};
@@ -109,7 +110,8 @@ fn the_files_users_and_units_of_accepted_files_exist() {
 /// Compares a machine with its configuration. `error` is that of its first boot, or empty.
 fn find_problems(machine: &Machine, config: &Config, error: &str) -> Vec<String> {
     let missing = missing_parts(machine, config);
-    if !config.parameters.iter().any(|it| it.starts_with("proa.encrypt=")) {
+    let change = Change { set: config.parameters.clone(), ..Change::default() };
+    if Policy::of(&change.words()) == Ok(None) {
         return if error.is_empty() { missing } else { vec![error.to_owned()] };
     }
     if !error.contains("encryption requires a cluster key") {
