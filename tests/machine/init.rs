@@ -37,6 +37,31 @@ fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
 }
 
 #[test]
+fn it_refuses_a_truncated_image() {
+    if !has_media() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let operator = Operator::new(home.path());
+    std::os::unix::fs::symlink(image_dir().canonicalize().unwrap(), home.path().join("build")).unwrap();
+    #[rustfmt::skip]
+    let cases = [
+        ("head -c 80M build/proa.img >cut",                       "truncated or damaged"),
+        ("truncate -r build/proa.img cut",                        "truncated or damaged"),
+        ("head -c 80M build/proa.img | zstd -1 >cut",             "truncated or damaged"),
+        ("head -c 80M build/media/proa.iso >cut",                 "truncated or damaged"),
+        ("head -c 40M build/proa.img.zst >cut",                   "check that the image is complete"),
+        ("head -c 40M build/media/proa.qcow2 >cut",               "check that the image is complete"),
+        ("qemu-img convert -O qcow2 build/proa.img cut; truncate -s 80M cut", "truncated or damaged"),
+    ];
+    for (command, error) in cases {
+        operator.run(command);
+        operator.expect_error("proactl init prod --image cut", error);
+        assert_eq!(operator.run("find . -path './prod/proa.*' -o -path './prod/.*'"), "", "{command}");
+    }
+}
+
+#[test]
 fn the_manuals_commands_create_an_iso_with_valid_user_data() {
     if !has_media() {
         return;

@@ -1,8 +1,8 @@
 //! Prepares a new cluster: its key, an operator's identity, user data, and preconfigured images.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -11,6 +11,7 @@ use proa_base::file::replace_secret;
 use proa_key::ClusterKey;
 
 use crate::identity::{self, KeyFile};
+use crate::image_format::{Format, check_complete};
 use crate::{About, Result, contexts, say};
 
 /// The contents of a new cluster's directory.
@@ -29,35 +30,6 @@ pub struct Init {
     pub is_default: bool,
     /// Images to copy and preconfigure.
     pub images: Vec<PathBuf>,
-}
-
-#[derive(Clone, Copy)]
-enum Format {
-    Raw,
-    Zstd,
-    Qcow2,
-    Iso,
-}
-
-impl Format {
-    fn detect(path: &Path) -> Result<Self> {
-        let file = File::open(path).about(path.display())?;
-        let signatures: [(u64, &[u8], Self); 4] = [
-            (0, b"\x28\xb5\x2f\xfd", Self::Zstd),
-            (0, b"QFI\xfb", Self::Qcow2),
-            (0x8028, b"PROA_INSTALL", Self::Iso),
-            (512, b"EFI PART", Self::Raw),
-        ];
-        let found = signatures.into_iter().find(|(offset, signature, _)| {
-            let mut bytes = vec![0; signature.len()];
-            file.read_exact_at(&mut bytes, *offset).is_ok() && bytes == *signature
-        });
-        Ok(found
-            .ok_or_else(|| {
-                format!("{}: expected proa.img, proa.img.zst, proa.qcow2 or proa.iso", path.display())
-            })?
-            .2)
-    }
 }
 
 impl Init {
@@ -167,34 +139,45 @@ impl Init {
             work.join("cmdline.txt"),
             installer.map(|parameter| format!("{parameter}\n")).collect::<String>(),
         )?;
-        let add = ("mtools", "mcopy -o -i output@@1M ../user-data ../key.txt ::/");
-        let steps: &[(&str, &str)] = match format {
-            Format::Raw => &[("coreutils", "cp --sparse=always --no-preserve=mode input output"), add],
-            Format::Zstd => &[("zstd", "zstd -qdf --long=28 --sparse input -o output"), add],
-            Format::Qcow2 => &[
-                ("qemu-utils", "qemu-img convert -f qcow2 -O raw input disk"),
-                ("mtools", "mcopy -o -i disk@@1M ../user-data ../key.txt ::/"),
-                ("qemu-utils", "qemu-img convert -f raw -O qcow2 disk output"),
-            ],
-            Format::Iso => &[(
+        let run = |package: &str, line: &str| run_tool(package, line, work, image);
+        let add_files = |disk: &str| {
+            check_complete(&work.join(disk), image)?;
+            run("mtools", &format!("mcopy -o -i {disk}@@1M ../user-data ../key.txt ::/"))
+        };
+        match format {
+            Format::Raw => {
+                run("coreutils", "cp --sparse=always --no-preserve=mode input output")?;
+                add_files("output")
+            }
+            Format::Zstd => {
+                run("zstd", "zstd -qdf --long=28 --sparse input -o output")?;
+                add_files("output")
+            }
+            Format::Qcow2 => {
+                run("qemu-utils", "qemu-img convert -f qcow2 -O raw input disk")?;
+                add_files("disk")?;
+                run("qemu-utils", "qemu-img convert -f raw -O qcow2 disk output")
+            }
+            Format::Iso => run(
                 "xorriso",
                 "xorriso -report_about SORRY -indev input -outdev output -boot_image any replay -follow param \
                  -map ../user-data /user-data -map ../key.txt /key.txt -map cmdline.txt /cmdline.txt",
-            )],
-        };
-        for (package, line) in steps {
-            let (program, arguments) = line.split_once(' ').unwrap_or_default();
-            let output = Command::new(program).args(arguments.split(' ')).current_dir(work).output();
-            let output = output.about(format!("cannot run {program} (from the package {package})"))?;
-            if !output.status.success() {
-                return Err(format!(
-                    "{}: {program} failed: {}",
-                    image.display(),
-                    String::from_utf8_lossy(&output.stderr).trim()
-                )
-                .into());
-            }
+            ),
         }
-        Ok(())
     }
+}
+
+/// Runs a program of `package` in `work`.
+fn run_tool(package: &str, line: &str, work: &Path, image: &Path) -> Result {
+    let (program, arguments) = line.split_once(' ').unwrap_or_default();
+    let output = Command::new(program).args(arguments.split(' ')).current_dir(work).output();
+    let output = output.about(format!("cannot run {program} (from the package {package})"))?;
+    output.status.success().then_some(()).ok_or_else(|| {
+        format!(
+            "{}: {program} failed: {}; check that the image is complete and that the disk has space",
+            image.display(),
+            String::from_utf8_lossy(&output.stderr).trim()
+        )
+        .into()
+    })
 }

@@ -14,6 +14,7 @@ pub mod contexts;
 pub mod dashboard;
 mod error;
 pub mod identity;
+mod image_format;
 pub mod init;
 mod liveness;
 pub mod observe;
