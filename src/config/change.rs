@@ -9,6 +9,8 @@ use proa_base::secret::SecretBytes;
 use proa_base::settings::{Program, review};
 use serde::{Deserialize, Serialize};
 
+use crate::boot_parameters::{self, BLACKLIST};
+
 /// The limit for the files of one change, and for those that it replaces.
 pub const MAX_FILES_BYTES: usize = 4 << 20;
 /// The limit for [`Apply::timeout_s`]. `config-deadline.timer` reboots a machine five minutes later.
@@ -242,9 +244,12 @@ impl Change {
         for text in self.set.iter().chain(&self.unset) {
             let key = text.split('=').next().unwrap_or_default().replace('_', "-");
             if PROTECTED.contains(&key.as_str()) {
-                return Err(format!(
-                    "{key} cannot be changed with proactl config; for the cluster key, use proactl key rotate"
-                ));
+                let advice = match key.as_str() {
+                    "proa.disk" => "set it in the boot loader",
+                    "proa.slot" => "each boot sets it",
+                    _ => "for the cluster key, use proactl key rotate",
+                };
+                return Err(format!("{key} cannot be changed with proactl config; {advice}"));
             }
             if key == "etcd.data-dir" {
                 return Err(format!(
@@ -281,8 +286,9 @@ impl Change {
         let lines = |words: &[Word], key: &str| {
             words.iter().filter(|it| it.key == key).map(render).collect::<Vec<_>>()
         };
+        let is_cumulative = |key: &str| key == BLACKLIST || NETWORK.contains(&key);
         if let Some(key) =
-            keys.iter().find(|key| !NETWORK.contains(&key.as_str()) && !lines(current.loader, key).is_empty())
+            keys.iter().find(|key| !is_cumulative(key) && !lines(current.loader, key).is_empty())
         {
             return Err(format!("{key} is set by the boot loader, which takes precedence; change it there"));
         }
@@ -325,7 +331,8 @@ impl Plan {
     }
 }
 
-fn check_word(Word { key, value }: &Word, programs: &[&Program]) -> Result<(), String> {
+fn check_word(word: &Word, programs: &[&Program]) -> Result<(), String> {
+    let Word { key, value } = word;
     let (namespace, name) = key.split_once('.').unwrap_or_default();
     if let Some(program) = programs.iter().find(|program| program.cmdline == namespace) {
         return match program.find(name) {
@@ -341,9 +348,12 @@ fn check_word(Word { key, value }: &Word, programs: &[&Program]) -> Result<(), S
     if namespace == "systemd" || NETWORK.contains(&key.as_str()) {
         return Ok(());
     }
+    if let Some(result) = boot_parameters::check(word) {
+        return result;
+    }
     let namespaces: Vec<&str> = programs.iter().map(|program| program.cmdline).collect();
     Err(format!(
-        "unknown parameter {key}: expected {}, or a setting of {} or systemd; the kernel's own parameters belong in the boot loader",
+        "unknown parameter {key}: expected {}, a module option, or a setting of {}, fsck or systemd; the kernel's own parameters belong in the boot loader",
         NETWORK.join(", "),
         namespaces.join(", ")
     ))
@@ -378,7 +388,7 @@ mod tests {
     fn plan(parameters: &str, change: &Change) -> Result<(Plan, String), String> {
         change.plan(&Current {
             parameters,
-            loader: &words("proa.ntp=false ip=eth1:dhcp"),
+            loader: &words("proa.ntp=false ip=eth1:dhcp modprobe.blacklist=ahci"),
             files: &BTreeMap::new(),
         })
     }
@@ -395,9 +405,11 @@ mod tests {
     }
 
     #[test]
-    fn the_boot_loader_overrides_all_but_network_parameters() {
+    fn the_boot_loader_overrides_all_but_cumulative_parameters() {
         assert!(plan("", &change(&["proa.ntp=a"], &[])).is_err());
-        assert!(plan("", &change(&["ip=eth0:dhcp"], &[])).is_ok_and(|(plan, _)| plan.reboot));
+        for text in ["ip=eth0:dhcp", "modprobe.blacklist=e1000"] {
+            assert!(plan("", &change(&[text], &[])).is_ok_and(|(plan, _)| plan.reboot), "{text}");
+        }
     }
 
     #[test]
@@ -411,6 +423,8 @@ mod tests {
             ("proa.watchdog=soon", "bad value"),
             ("mitigations=off", "boot loader"),
             ("proa.key_file=/x", "key rotate"),
+            ("proa.disk=/dev/sda", "boot loader"),
+            ("fsck.mode=always", "bad value"),
         ] {
             let result = change(&[text], &[]).validate(&[&proa_base::machine::MACHINE]);
             assert!(result.as_ref().is_err_and(|error| error.contains(want)), "{text}: {result:?}");

@@ -1,5 +1,6 @@
 //! A machine's configuration, which `/init`, provisioning and the machine API share.
 
+pub mod boot_parameters;
 pub mod change;
 pub mod encryption;
 pub mod key_parameter;

@@ -208,6 +208,19 @@ fn the_encoding_of_a_file_does_not_matter() {
 }
 
 #[test]
+fn module_options_and_fsck_parameters_are_kept_if_they_take_effect() {
+    let kept = ["nf-conntrack.hashsize=4096", "modprobe.blacklist=e1000", "fsck.mode=force"];
+    let loaded = load(cloud_config(&format!("proa: {{parameters: {kept:?}}}"))).unwrap();
+    assert_eq!(loaded.config.parameters, kept);
+    assert_refused(load(cloud_config("proa: {parameters: [modprobe.blacklist=ahci]}")), "boot loader");
+
+    let arguments = [&kept[..], &["modprobe.blacklist=ahci"]].concat();
+    let loaded = load(ignition(&format!(r#""kernelArguments": {{"shouldExist": {arguments:?}}}"#))).unwrap();
+    assert_eq!(loaded.config.parameters, kept);
+    assert_warnings(&loaded, &["modprobe.blacklist has no effect"]);
+}
+
+#[test]
 fn the_cluster_key_never_becomes_a_parameter_or_a_message() {
     let key = proa_key::ClusterKey::from_random([7; 16]).reveal();
     let files = |name: &str| {

@@ -19,6 +19,7 @@ fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
         ("prod --ssh-key id",       "expected OpenSSH public keys"),
         ("prod --image id",         "expected proa.img"),
         ("prod --set fleet.lisen=", "fleet.lisen"),
+        ("prod --set ahci.x=1",     "boot loader"),
         ("prod --size 0",           "size"),
     ];
     for (arguments, error) in refusals {

@@ -129,6 +129,7 @@ fn attempt(programs: &[&Program], network: &mut Network, documents: &mut Vec<Doc
     let mut record =
         Record { files: plan.files.keys().cloned().collect(), storage: config.storage.clone(), ..job.record };
     record.warnings.extend(plan.warnings.into_iter().chain(parameters::overridden(&config)));
+    record.warnings.extend(parameters::deferred(&config));
     if text != read_text(parameters::FILE) {
         plan.files.insert(parameters::FILE.into(), Some(File::new(text, 0o600)));
     }

@@ -44,7 +44,7 @@ impl Builder<'_> {
     /// Whether a parameter works in `cmdline.txt`, which is read after the kernel has started.
     pub fn is_userspace(&self, parameter: &str) -> bool {
         let key = key_of(parameter);
-        self.is_setting(&key) || change(&key).validate(&[]).is_ok()
+        self.is_setting(&key) || [&key, parameter].iter().any(|it| change(it).validate(&[]).is_ok())
     }
 
     pub fn set(&mut self, field: &Field, key: &str, value: &str) -> Result {

@@ -109,12 +109,14 @@ fn a_proxmox_drive_sets_the_key_the_network_and_the_user() {
          - {type: nameserver, address: [10.0.2.53]}\n",
     );
     host.shell.run(&format!(
-        "printf '%s\\n' 'hostname: web1' 'user: anna' 'ssh_authorized_keys: [{SSH_KEY}]' 'package_upgrade: true' \
+        "sed -i 's/proa.timezone/nf_conntrack.hashsize=8192, &/' user-data
+         printf '%s\\n' 'hostname: web1' 'user: anna' 'ssh_authorized_keys: [{SSH_KEY}]' 'package_upgrade: true' \
              'users: [default]' 'runcmd: [echo once >>/var/count]' >>user-data
          echo 'instance-id: 7' >meta-data
          xorriso -as mkisofs -quiet -R -V cidata -o seed.iso user-data meta-data network-config"
     ));
     let mut machine = host.power_on("", "-drive file=@system.img,format=raw,if=virtio -cdrom @seed.iso");
+    machine.hear("the module nf_conntrack was loaded before the user data");
     wait_for_step(&machine, "applied");
     machine.log_in();
     let checks = [
@@ -132,6 +134,7 @@ fn a_proxmox_drive_sets_the_key_the_network_and_the_user() {
     expect(&mut machine, &checks);
     machine.restart("reboot");
     expect(&mut machine, &checks);
+    expect(&mut machine, &[("sysctl net.netfilter.nf_conntrack_buckets", "= 8192")]);
 }
 
 #[test]

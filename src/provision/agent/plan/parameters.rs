@@ -1,11 +1,14 @@
 //! The kernel parameters of a configuration.
 
+use std::path::Path;
+
 use proa_base::cmdline::Word;
+use proa_config::boot_parameters;
 use proa_config::change::{Change, Current, render, words};
 use proa_provision_model::{Config, are_exclusive};
 
 use crate::Result;
-use crate::system::{About, read_text};
+use crate::system::{About, command_line, read_text};
 
 pub const FILE: &str = "/boot/cmdline.txt";
 
@@ -42,6 +45,17 @@ pub fn text(config: &Config) -> Result<String> {
             .about("invalid parameter")?;
     }
     Ok(text)
+}
+
+/// A warning for each module that `config` configures too late for the running boot.
+pub fn deferred(config: &Config) -> Vec<String> {
+    let active = command_line();
+    let words = Change { set: config.parameters.clone(), ..Change::default() }.words();
+    let modules = words.iter().filter(|word| !active.contains(word)).flat_map(boot_parameters::modules);
+    modules
+        .filter(|name| Path::new(&format!("/sys/module/{name}/initstate")).exists())
+        .map(|name| format!("the module {name} was loaded before the user data; its parameters apply from the second boot on"))
+        .collect()
 }
 
 /// A warning for each parameter that the boot loader sets to another value.
