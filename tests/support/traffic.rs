@@ -5,6 +5,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -46,26 +47,32 @@ pub fn get(address: &str) -> io::Result<String> {
 /// Sends requests to the addresses in turn while `event` runs.
 pub fn record<T>(addresses: &[&str], event: impl FnOnce() -> T) -> (T, Vec<Sample>) {
     let rate = std::env::var("PROA_REQUESTS_PER_S").map_or(REQUESTS_PER_S, |it| it.parse().unwrap());
-    record_every(Duration::from_secs(1) / rate, addresses, event)
+    record_every(Duration::from_secs(1) / rate, usize::MAX, addresses, event)
 }
 
-/// Like [`record`], at another rate.
+/// Like [`record`], at another rate. No request starts while `max_pending` others wait for their response.
 pub fn record_every<T>(
     interval: Duration,
+    max_pending: usize,
     addresses: &[&str],
     event: impl FnOnce() -> T,
 ) -> (T, Vec<Sample>) {
+    let pending = &AtomicUsize::new(0);
     thread::scope(|scope| {
         let ((stop, stopped), (sender, samples)) = (channel::<()>(), channel());
         scope.spawn(move || {
             let start = Instant::now();
             for (address, number) in addresses.iter().cycle().zip(1..) {
                 let (sender, started) = (sender.clone(), Instant::now());
-                scope.spawn(move || {
-                    let result =
-                        get(address).map_err(|error| io::Error::other(format!("{address}: {error}")));
-                    sender.send(Sample { started, latency: started.elapsed(), result })
-                });
+                if pending.load(Ordering::SeqCst) < max_pending {
+                    pending.fetch_add(1, Ordering::SeqCst);
+                    scope.spawn(move || {
+                        let result =
+                            get(address).map_err(|error| io::Error::other(format!("{address}: {error}")));
+                        pending.fetch_sub(1, Ordering::SeqCst);
+                        sender.send(Sample { started, latency: started.elapsed(), result })
+                    });
+                }
                 if stopped.recv_timeout((interval * number).saturating_sub(start.elapsed()))
                     != Err(RecvTimeoutError::Timeout)
                 {

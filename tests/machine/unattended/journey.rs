@@ -8,7 +8,7 @@ use proa_test_support::namespaces::GATEWAY;
 use proa_test_support::page::script;
 use proa_test_support::prerequisites::image_dir;
 use proa_test_support::publisher::Publisher;
-use proa_test_support::traffic;
+use proa_test_support::traffic::{self, Sample};
 
 use socket2::{Domain, Socket, Type};
 
@@ -18,6 +18,9 @@ use super::site::{CDROM, MAC_PREFIX, Site};
 const PAGE: &str = "10.99.0.100:8080";
 /// Each page starts five processes on an emulated machine. `ingress::qemu` has a cheaper page and a higher rate.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+/// While all three machines are busy, pages can arrive faster than a replica serves them. Without a limit, they would
+/// then pile up until all time out.
+const MAX_PENDING_REQUESTS: usize = 2;
 const VERSION: &str = "1000.0.1";
 /// The port of the test's update server on the machines' network.
 const UPDATE_PORT: u16 = 8000;
@@ -83,12 +86,29 @@ fn with_update(address: &str, update: impl FnOnce(&Site, &Publisher)) {
     assert_encrypted();
 
     let before = visits(&operator.wait_for(&format!("curl -sm 20 {PAGE}"), &["Visits: "])).unwrap();
-    let ((), samples) = traffic::record_every(REQUEST_INTERVAL, &[PAGE], || update(&site, &publisher));
+    let ((), samples) =
+        traffic::record_every(REQUEST_INTERVAL, MAX_PENDING_REQUESTS, &[PAGE], || update(&site, &publisher));
+    print_requests(&site, &samples);
     traffic::assert_no_failures("OS update", &samples);
     // While the database's machine reboots, the page has no counter.
     let counted = samples.iter().filter_map(|sample| visits(sample.result.as_ref().unwrap())).count();
     let after = operator.wait_for(&format!("curl -sm 20 {PAGE} | grep 'Visits: [0-9]'"), &["Visits: "]);
     assert!(counted > 0 && visits(&after).unwrap() > before + counted, "{before} + {counted}: {after}");
+}
+
+/// Prints each request's start, latency and replica, and after a failure also the machines' journals.
+fn print_requests(site: &Site, samples: &[Sample]) {
+    let start = samples.iter().map(|sample| sample.started).min().unwrap();
+    for Sample { started, latency, result } in samples {
+        let outcome = result.as_ref().map(|page| page.lines().next().unwrap_or_default());
+        println!("{:4} s {:5.1} s {outcome:?}", (*started - start).as_secs(), latency.as_secs_f64());
+    }
+    if samples.iter().any(|sample| sample.result.is_err()) {
+        for number in 1..=3 {
+            let journal = format!("timeout 120 proactl exec -m 10.99.0.{number} journalctl -n 400");
+            println!("--- journal of machine {number}:\n{}", site.operator.attempt(&journal).1);
+        }
+    }
 }
 
 pub fn visits(page: &str) -> Option<usize> {
