@@ -247,7 +247,9 @@ profile: load
 
 # Not the keys, without which no machine would take another release, and not the
 # releases, which the next ones are differences to. An empty target is not restored from the cache.
+# PROA_KEYS may have put signing keys (*.pk8) anywhere in build.
 clean:
 	rm -rf target
 	mkdir target
-	[ ! -d build ] || find build -mindepth 1 -maxdepth 1 ! -name keys ! -name releases -exec rm -rf {} +
+	[ ! -d build ] || find build -mindepth 1 -maxdepth 1 ! -name keys ! -name releases \
+		-exec sh -c '[ -z "$$(find "$$1" -name "*.pk8" -print -quit)" ]' sh {} \; -exec rm -rf {} +

@@ -5,20 +5,31 @@
 # Debian release (default: the image's). The exit status is 0 if all are current, 10 if there are
 # updates, and 11 if some are security updates.
 set -euo pipefail
-[ $# -le 2 ] || { echo "usage: outdated.sh [LIST [CODENAME]]" >&2; exit 2; }
-list=${1:+$(realpath -m "$1")} codename=${2:-}
+usage="usage: outdated.sh [LIST [CODENAME]]"
+[[ ${1:-} != @(-h|--help) ]] || { echo "$usage"; exit; }
+[[ $# -le 2 && ${1:-} != -* ]] || { echo "$usage" >&2; exit 2; }
+input=${1:-} codename=${2:-}
+[[ -z $input || $input == /* ]] || input=$PWD/$input
 cd "$(dirname "$0")/.."
 . buildroot/apt.sh
+. buildroot/package-list.sh
 
 fail() { echo "outdated: $*" >&2; exit 1; }
 
-list=${list:-$PWD/build/packages.list}
-[ -f "$list" ] && [ -s "$list" ] || fail "no package list at $list; specify an image's packages.list"
-# packages.sh validates the list.
-PROA_PACKAGES=$list buildroot/packages.sh >/dev/null
+input=${input:-$PWD/build/packages.list}
+[ -r "$input" ] && [ ! -d "$input" ] || fail "no package list at $input; specify an image's packages.list"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# A copy, because the input may be a pipe. An image's list has 7 kB.
+list=$work/list
+head -c $((1 << 20 | 1)) "$input" >"$list"
+[ "$(stat -c %s "$list")" -le $((1 << 20)) ] || fail "$input is larger than 1 MiB; specify an image's packages.list"
+# Editors add a byte order mark, CRLF, and blank lines at the end.
+LC_ALL=C sed -i -z 's/^\xef\xbb\xbf//; s/\r\n/\n/g; s/\n*$//' "$list"
+[ -s "$list" ] || fail "$input is empty; specify an image's packages.list"
+check_list "$list" "$input"
+
 sources=$(if [ -n "$codename" ]; then suites "$codename"; else image_suites; fi)
 apt_home "$work" --error-on=any <<<"$sources" >"$work/log" 2>&1 ||
     fail "cannot get Debian's package index: $(grep -m 1 '^E:' "$work/log")"

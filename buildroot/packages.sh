@@ -8,14 +8,14 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . buildroot/cache.sh
+. buildroot/package-list.sh
 
 fail() { echo "packages: $*" >&2; exit 1; }
 
 wanted=${PROA_PACKAGES:-}
 if [ -n "$wanted" ] && [ "$wanted" != last ] && [ "$wanted" != current ]; then
-    [ -s "$PROA_PACKAGES" ] || fail "PROA_PACKAGES=$PROA_PACKAGES: no such list"
-    bad=$(grep -vE '^[a-z0-9][a-z0-9.+-]+ [0-9A-Za-z.+~:-]+$' "$PROA_PACKAGES" | head -n 1) &&
-        fail "$PROA_PACKAGES has the invalid line '$bad'; expected a package name and a version"
+    [ -f "$PROA_PACKAGES" ] && [ -s "$PROA_PACKAGES" ] || fail "PROA_PACKAGES=$PROA_PACKAGES: no such list"
+    check_list "$PROA_PACKAGES" "$PROA_PACKAGES"
     realpath "$PROA_PACKAGES"
     exit
 fi

@@ -89,7 +89,7 @@ stub() { { printf '#!/bin/bash\nset -eu\n' && cat; } >"buildroot/$1.sh" && chmod
 
 set_up_checkout() {
     mkdir -p "$work"/{checkout/buildroot,demo/licenses}
-    cp --parents -t "$work/checkout" Makefile .gitignore buildroot/{apt,cache,dist,outdated,packages}.sh buildroot/{commit.rs,sources.txt}
+    cp --parents -t "$work/checkout" Makefile .gitignore buildroot/{apt,cache,dist,outdated,package-list,packages}.sh buildroot/{commit.rs,sources.txt}
     cd "$work/checkout"
     printf '[workspace.package]\nversion = "0.2.0"\n' >Cargo.toml
     printf '%s\n' bash openssl >buildroot/packages.txt
@@ -143,6 +143,16 @@ test_outdated() {
     check 'an installed security update is not' 10 'update    curl 8.1-2 -> 8.1-3*' outdated 'curl 8.1-2'
     check 'a removed package is reported' 10 $'removed   linux-image-6.1 6.1-1\n1 of 1 *' outdated 'linux-image-6.1 6.1-1'
     check 'an invalid list is an error' 1 "*invalid line 'bash'*" outdated bash
+    check 'so is an invalid version' 1 "outdated: $work/list:2: invalid line 'bash new'*" outdated 'curl 8.1-3' 'bash new'
+    seq 100000 >"$work/list"
+    check 'so are more invalid lines than a pipe holds' 1 "*:1: invalid line '1'*" buildroot/outdated.sh "$work/list"
+    check 'also for a build' 1 "*:1: invalid line '1'*" env PROA_PACKAGES="$work/list" buildroot/packages.sh
+    check 'so is a binary file' 1 "*:1: invalid line 'a^@b'*" buildroot/outdated.sh <(printf 'a\0b\n')
+    check 'so is an endless one' 1 '* is larger than 1 MiB; *' buildroot/outdated.sh /dev/zero
+    check 'so is an empty one' 1 '* is empty; *' outdated ''
+    check 'a list from Windows is read' 11 $'security  openssl 3.5-1 -> 3.5-2\n1 of 2 *' \
+        outdated $'\xef\xbb\xbfbash 5.2-10\r' $'openssl 3.5-1\r' $'\r'
+    check 'it has help' 0 'usage: outdated.sh *' buildroot/outdated.sh --help
     check 'a missing list is an error' 1 'outdated: no package list at *' buildroot/outdated.sh
     echo 'bash 5.2-10' >"$work/list"
     check 'an unreachable security archive is an error' 1 "outdated: cannot get Debian's package index: E: *127.0.0.1*" \
@@ -213,6 +223,12 @@ test_a_security_update_is_shipped() {
     check "it ignored today's cached list" 0 '0 of 2 packages are outdated*' bash -ec "$typed_outdated"
 }
 
+test_clean_keeps_signing_keys() {
+    install -D /dev/null 'build/my keys/prod/release.pk8'
+    make --silent clean
+    check 'make clean keeps signing keys and releases' 0 'my keys releases' sh -c 'cd build && echo *'
+}
+
 host_suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 mapfile -t host_packages < <(dpkg-query --show --showformat '${Package}=${Version}\n' 'lib*-dev' |
     grep -E '^(libc6|libgcc-[0-9]+|libstdc\+\+-[0-9]+)-dev=.' | sort -u)
@@ -222,4 +238,5 @@ set_up_checkout
 test_outdated
 test_refusals
 test_a_security_update_is_shipped
+test_clean_keeps_signing_keys
 echo "== make dist and make outdated work"
