@@ -47,6 +47,12 @@ fn payload(path: &Path, bytes: &[u8]) -> Result<String, Error> {
     let head = head_bytes(bytes).ok_or_else(|| content(path, "the payload is truncated in its header"))?;
     let manifest = wire::DeltaArchiveManifest::decode(&bytes[HEADER_BYTES..head]);
     let manifest = manifest.map_err(|error| content(path, format!("bad manifest: {error}")))?;
+    let size_bytes =
+        (head as u64).saturating_add(manifest.signatures_offset).saturating_add(manifest.signatures_size);
+    if (bytes.len() as u64) < size_bytes {
+        let cause = format!("the payload is truncated: it has {} bytes, expected {size_bytes}", bytes.len());
+        return Err(content(path, cause));
+    }
     let sort = if manifest.old_partition_info.is_some() { "delta" } else { "full" };
     let mut text = format!("payload of {} bytes, {sort}\n  header     {head} bytes\n", bytes.len());
     for (name, info) in [("from", &manifest.old_partition_info), ("to", &manifest.new_partition_info)] {

@@ -16,7 +16,7 @@ use proa_update_server::client::{self, Endpoint};
 use serde_json::{Value, json};
 
 use crate::Applet;
-pub use release::read as read_release;
+pub use release::{read as read_release, verify_payloads};
 use usage::usage;
 
 /// This applet's row.

@@ -10,7 +10,7 @@ use proa_update_model::{
 };
 use proa_update_server::{Digests, NewPackage, NewRelease, client, digests_of_file};
 
-use super::{Error, Remote, args, name};
+use super::{Error, Remote, args, name, words};
 
 const ADD: &str = "release add FILE... --metadata FILE [--codebase URL] | --app ID release add FILE --version VERSION \
                    [--codebase URL]";
@@ -20,9 +20,7 @@ pub async fn add(remote: &Remote, args: &args::Release, files: &[&str]) -> Resul
     let (envelope, version, packages) = match (&args.metadata, &args.version) {
         (Some(path), None) => {
             let (envelope, release) = read(path)?;
-            check_names(&release, &files)?;
-            let packages = packages(&files, args.codebase.as_deref())?;
-            check_digests(&release, &files, &packages)?;
+            let packages = verified_packages(&release, &files, args.codebase.as_deref())?;
             (envelope, release.version.to_string(), packages)
         }
         (None, Some(version)) if remote.app != PROA_APP => {
@@ -44,6 +42,22 @@ pub async fn add(remote: &Remote, args: &args::Release, files: &[&str]) -> Resul
     let done = remote.call(Method::POST, "releases", Some(&body)).await?;
     let again = if done["is_new"] == false { " again" } else { "" };
     Ok(format!("added release {}{again} with {count} payloads\n", new.version))
+}
+
+/// Checks that `files` are exactly the payloads of `release`, by name, size and checksum.
+pub fn verify_payloads(release: &Release, files: &[String]) -> Result<(), Error> {
+    verified_packages(release, &by_name(&words(files)), None).map(drop)
+}
+
+fn verified_packages(
+    release: &Release,
+    files: &BTreeMap<String, &Path>,
+    codebase: Option<&str>,
+) -> Result<BTreeMap<String, NewPackage>, Error> {
+    check_names(release, files)?;
+    let packages = packages(files, codebase)?;
+    check_digests(release, files, &packages)?;
+    Ok(packages)
 }
 
 /// The files by the names that their payloads have.

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::{Result, observe, say, updates};
-use proa_admin_model::{PORT, SOCKET, route::Route, status::reachable, task::Task, update_server};
+use proa_admin_model::{PORT, SOCKET, publish, route::Route, status::reachable, task::Task};
 use proa_net::tls::Pass;
 use proa_update_model::omaha::PROA_APP;
 
 use super::consent;
 use super::output::{run_on_all, table};
 use super::target::{Scope, Target};
-use crate::omahactl::{Remote, read_release, set_channel};
+use crate::omahactl::{Remote, read_release, set_channel, verify_payloads};
 
 /// Update the OS, or roll it back.
 #[derive(FromArgs, ArgsInfo)]
@@ -142,25 +142,18 @@ impl Publish {
     async fn run(self, target: &Target) -> Result {
         let metadata = if self.release.is_dir() { self.release.join("release.json") } else { self.release };
         let (envelope, release) = read_release(&metadata)?;
+        let payloads: Vec<String> = release
+            .payloads
+            .iter()
+            .map(|it| metadata.with_file_name(&it.name).display().to_string())
+            .collect();
+        // The upload checks them again, but only after the confirmation and not in a dry run.
+        verify_payloads(&release, &payloads)?;
         let (cluster, version) = (target.cluster().await?, release.version.to_string());
         cluster.any().call::<()>(Route::VerifyRelease, "", &envelope).await?;
         let reports = observe::all(&cluster).await?;
         let unconfigured = updates::unconfigured(&reports);
-        let mut plan = vec![format!(
-            "Publish {version} on the channel {}. Its machines update and reboot in turn.",
-            self.channel
-        )];
-        if !unconfigured.is_empty() {
-            plan.push(format!(
-                "Make the cluster the update server of {} machines that have none.",
-                unconfigured.len()
-            ));
-        }
-        let foreign = reachable(&reports)
-            .filter(|(_, it)| !it.update.server.is_empty() && it.update.server != update_server());
-        plan.extend(
-            foreign.map(|(it, status)| format!("{} keeps update.server={}.", it.name, status.update.server)),
-        );
+        let plan = publish::plan(&version, &self.channel, &cluster.view().await?.rollouts, &reports);
         if !consent(self.dry_run, self.yes).approves(&cluster.context, &plan)? {
             return Ok(());
         }
@@ -171,14 +164,9 @@ impl Publish {
             &cluster.context.endpoints[0].replace(SOCKET, &format!("127.0.0.1:{PORT}")),
             pass,
         )?;
-        let payloads: Vec<String> = release
-            .payloads
-            .iter()
-            .map(|it| metadata.with_file_name(&it.name).display().to_string())
-            .collect();
         say(remote.add_release(metadata, &payloads).await?.trim_end());
         updates::prepare(&cluster, &unconfigured).await?;
         say(set_channel(&remote, &self.channel, &version).await?.trim_end());
-        if self.no_wait { Ok(()) } else { updates::follow(&cluster, &version).await }
+        if self.no_wait { Ok(()) } else { updates::follow(&cluster, &self.channel, &version).await }
     }
 }

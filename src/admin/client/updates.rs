@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use proa_admin_model::inventory::{Machine, replicas};
 use proa_admin_model::status::{NEEDS_REBOOT, Report, Status, reachable};
-use proa_admin_model::{config::Change, route::Route, task::Task, update_server};
+use proa_admin_model::{config::Change, publish, route::Route, task::Task, update_server};
 
 use crate::config::{DEFAULT_TIMEOUT_S, Rollout};
 use crate::power::{Shutdown, start_reboot, wait_for_boot};
@@ -69,28 +69,21 @@ pub fn describe(Status { update, .. }: &Status) -> String {
     }
 }
 
-/// Prints the progress of a version until all machines that follow it have it.
+/// Prints the progress of a version until all machines that follow `channel` have it.
 ///
 /// # Errors
 /// The rollout halts or stalls.
-pub async fn follow(cluster: &Cluster, version: &str) -> Result {
-    let groups: Vec<String> = cluster
-        .view()
-        .await?
-        .rollouts
-        .into_iter()
-        .filter(|it| it.version == version)
-        .map(|it| it.group)
-        .collect();
+pub async fn follow(cluster: &Cluster, channel: &str, version: &str) -> Result {
+    let rollouts = cluster.view().await?.rollouts;
     let mut reports = observe::all(cluster).await?;
     reports.retain(|it| {
         it.status
             .as_ref()
-            .is_some_and(|it| it.update.server == update_server() && groups.contains(&it.update.group))
+            .is_some_and(|it| it.update.server == update_server() && publish::follows(it, channel, &rollouts))
     });
     let (mut pending, total) = (observe::alive(&reports), reports.len());
     let (mut shown, mut changed, mut next_check) = (BTreeMap::new(), Instant::now(), Instant::now());
-    say(format!("{total} machines follow this channel. The rollout continues if you press Ctrl-C."));
+    say(format!("Machines on this channel: {total}. The rollout continues if you press Ctrl-C."));
     while !pending.is_empty() {
         let mut idle = Vec::new();
         for Report { machine, status, .. } in observe::reports(cluster, pending.clone()).await {

@@ -10,6 +10,7 @@ pub mod keys;
 pub mod liveness;
 pub mod logs;
 pub mod metrics;
+pub mod publish;
 pub mod quorum;
 pub mod recovery;
 pub mod restic;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use proa_qemu::registry;
 use proa_test_support::namespaces::{GATEWAY, run};
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
+use proa_test_support::publisher::{self, Publisher};
 use proa_test_support::userland::{Machine, has_wireguard};
 use proa_test_support::{etcd::wait_for, operator::Operator, pki::Ca, place::Place};
 
@@ -63,6 +64,23 @@ impl Site {
             first + 1
         ));
     }
+}
+
+#[test]
+fn publish_verifies_the_payloads_first_and_counts_only_the_channels_machines() {
+    let Some(Site { operator, .. }) = &Site::authenticated() else { return };
+    Publisher::start(&operator.home).make(&image_dir(), "1000.0.1", None);
+    operator.expect("proactl update publish --yes --no-wait 1000.0.1", "update and reboot in turn");
+    let output = operator.run("timeout 120 proactl update publish --yes --channel stabel 1000.0.1");
+    assert!(output.contains("No reachable machine") && output.contains("on this channel: 0."), "{output}");
+
+    let (payload, dry_run) = ("1000.0.1/full-1000.0.1.payload", "proactl update publish --dry-run 1000.0.1");
+    let inspect = || publisher::tool().arg("inspect").arg(operator.home.join(payload)).output().unwrap();
+    assert!(inspect().status.success());
+    operator.expect_error(&format!("truncate -s -1 {payload}; {dry_run}"), "does not match the metadata");
+    let output = inspect();
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("is truncated"));
+    operator.expect_error(&format!("rm {payload}; {dry_run}"), payload);
 }
 
 #[test]

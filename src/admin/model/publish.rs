@@ -1,0 +1,86 @@
+//! Which machines a published OS release reaches.
+
+use crate::status::{Report, Status, reachable};
+use crate::{update_server, view::Rollout};
+
+/// Whether a machine's group follows `channel`. An unlisted group follows the channel of its own name: the server
+/// creates that group with the channel, and a busy machine may list no groups at all.
+pub fn follows(status: &Status, channel: &str, rollouts: &[Rollout]) -> bool {
+    let group = &status.update.group;
+    rollouts.iter().find(|it| it.group == *group).map_or(group, |it| &it.channel) == channel
+}
+
+/// The plan that the operator confirms before `version` is published on `channel`.
+pub fn plan(version: &str, channel: &str, rollouts: &[Rollout], reports: &[Report]) -> Vec<String> {
+    let (own, foreign): (Vec<_>, Vec<_>) = reachable(reports)
+        .partition(|(_, status)| status.update.server.is_empty() || status.update.server == update_server());
+    let followers: Vec<_> = own.iter().filter(|(_, status)| follows(status, channel, rollouts)).collect();
+    let effect = if followers.is_empty() {
+        "No reachable machine is known to follow it; see omahactl group list."
+    } else if followers.iter().all(|(_, status)| status.version == version) {
+        "Its reachable machines already run that version and install nothing; a rebuild needs a higher PROA_VERSION."
+    } else {
+        "Its machines update and reboot in turn."
+    };
+    let mut plan = vec![format!("Publish {version} on the channel {channel}. {effect}")];
+    match own.iter().filter(|(_, status)| status.update.server.is_empty()).count() {
+        0 => {}
+        1 => plan.push("Make the cluster the update server of 1 machine that has none.".into()),
+        count => plan.push(format!("Make the cluster the update server of {count} machines that have none.")),
+    }
+    plan.extend(
+        foreign
+            .iter()
+            .map(|(it, status)| format!("{} keeps update.server={}.", it.name, status.update.server)),
+    );
+    plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::Update;
+
+    fn status(group: &str, version: &str, server: &str) -> Status {
+        let update = Update { group: group.into(), server: server.into(), ..Update::default() };
+        Status { version: version.into(), update, ..Status::default() }
+    }
+
+    #[test]
+    fn a_machine_follows_only_its_groups_channel_even_if_another_has_the_same_version() {
+        let rollouts =
+            [("stable", "stable"), ("canary", "beta"), ("beta", "stable")].map(|(group, channel)| Rollout {
+                group: group.into(),
+                channel: channel.into(),
+                version: "2".into(),
+                ..Rollout::default()
+            });
+        for (group, want) in [("stable", "stable"), ("canary", "beta"), ("beta", "stable"), ("new", "new")] {
+            for channel in ["stable", "beta", "canary", "new"] {
+                let got = follows(&status(group, "1", ""), channel, &rollouts);
+                assert_eq!(got, channel == want, "group {group}, channel {channel}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_plan_says_when_nothing_will_be_installed() {
+        let own = &*update_server();
+        #[rustfmt::skip]
+        let cases = [
+            ("one is behind",      [("stable", "1", own),     ("stable", "2", own)], "update and reboot"),
+            ("the first release",  [("stable", "1", ""),      ("beta",   "1", own)], "in turn. Make the cluster the update server of 1 machine "),
+            ("the same version",   [("stable", "2", own),     ("beta",   "1", own)], "install nothing"),
+            ("another channel",    [("beta",   "1", own),     ("beta",   "1", own)], "No reachable machine"),
+            ("another server",     [("stable", "1", "other"), ("beta",   "1", own)], "group list.  keeps update.server=other."),
+        ];
+        for (name, machines, want) in cases {
+            let reports = machines.map(|(group, version, server)| Report {
+                status: Some(status(group, version, server)),
+                ..Report::default()
+            });
+            let text = plan("2", "stable", &[], &reports).join(" ");
+            assert!(text.contains(want), "{name}: {text}");
+        }
+    }
+}
