@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream::select_all};
+use futures_util::StreamExt;
 use proa_admin_model::inventory;
 use proa_etcd_client::{
     Client, Error, Watch, WatchItem,
@@ -107,13 +107,12 @@ pub fn start(Machine { tasks, config, started, .. }: &mut Machine) -> Result<Arc
     tasks.spawn(follow_network(netd.clone(), registry("services/"), Arc::clone(&progress)));
     tasks.spawn(publish_endpoints(netd, id.clone(), started, Arc::clone(&progress)));
     tasks.spawn(follow_revocations(proad.clone()));
-    let watched = [
-        inventory::PREFIX.to_owned(),
-        registry(&format!("disks/{id}")),
-        registry("volume-work/"),
-        "/proa/backups/target".to_owned(),
-    ];
-    tasks.spawn(follow_inventory(proad, registry("machines/"), watched, Arc::clone(&progress)));
+    for prefix in
+        [registry(&format!("disks/{id}")), registry("volume-work/"), "/proa/backups/target".to_owned()]
+    {
+        tasks.spawn(follow_registry(proad.clone(), prefix));
+    }
+    tasks.spawn(follow_inventory(proad, registry("machines/"), Arc::clone(&progress)));
     tasks.spawn(async move {
         loop {
             let _ = (locks.lock("").await, locks.records().await);
@@ -141,8 +140,10 @@ async fn read_and_watch(client: &Client, prefix: &str) -> Watch {
 }
 
 async fn follow_network(client: Client, services: String, progress: Arc<Progress>) {
-    let (mut own, mut services) =
-        (read_and_watch(&client, records::PREFIX).await, read_and_watch(&client, &services).await);
+    let load = || async {
+        (read_and_watch(&client, records::PREFIX).await, read_and_watch(&client, &services).await)
+    };
+    let (mut own, mut services) = load().await;
     progress.loads.fetch_add(1, Relaxed);
     let mut maintenance = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -153,7 +154,11 @@ async fn follow_network(client: Client, services: String, progress: Arc<Progress
             },
             Some(_) = services.next() => {}
             _ = maintenance.tick() => {
-                let _ = client.range(RangeRequest { key: records::PREFIX.into(), ..RangeRequest::default() }).await;
+                let check = RangeRequest { key: records::PREFIX.into(), ..RangeRequest::default() };
+                if client.range(check).await.is_err() {
+                    drop((own, services));
+                    (own, services) = load().await;
+                }
             }
         }
     }
@@ -196,14 +201,20 @@ async fn publish_endpoints(
     }
 }
 
-async fn follow_inventory(client: Client, machines: String, watched: [String; 4], progress: Arc<Progress>) {
+async fn follow_inventory(client: Client, machines: String, progress: Arc<Progress>) {
     read(&client, &machines).await;
-    let mut watches = Vec::new();
-    for prefix in watched {
-        watches.push(read_and_watch(&client, &prefix).await);
-    }
+    let watch = read_and_watch(&client, inventory::PREFIX).await;
     progress.loads.fetch_add(1, Relaxed);
-    select_all(watches).count().await;
+    watch.count().await;
+}
+
+/// Like [`Store::watch`], which does not resume: after a lost connection, proad reads the keys again.
+async fn follow_registry(client: Client, prefix: String) {
+    loop {
+        let (key, end) = prefix_range(prefix.as_bytes());
+        client.watch_once(key, end, read(&client, &prefix).await + 1).count().await;
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 async fn follow_revocations(client: Client) {
