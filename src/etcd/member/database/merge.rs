@@ -6,12 +6,12 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, properties};
 
 use super::{Open, lock};
 
-/// Longest wait for the merge, during which the caller holds a view. A merge that has begun continues.
-const MERGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for the merge, which delays the installation of a snapshot. A merge that has begun continues.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Open {
-    /// See [`super::StoredView::merge_recent`].
+    /// See [`super::StoredView::merge_job`].
     pub(super) fn merge_recent(&self, least_bytes: u64) {
         let number =
             |name: &properties::PropName| self.db.property_value(name).ok()??.trim().parse::<u64>().ok();
@@ -58,9 +58,9 @@ impl Open {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use proa_etcd_store::Writes;
+    use proa_etcd_store::{View, Writes};
 
-    use super::super::{Database, DatabaseOptions};
+    use super::super::{Database, DatabaseOptions, StoredView};
     use super::*;
 
     const VALUE_BYTES: usize = 1 << 20;
@@ -95,5 +95,20 @@ mod tests {
             is_large()
         };
         assert_eq!([false, true].map(leaks), [false; 2]);
+    }
+
+    #[test]
+    fn one_merge_frees_deleted_values_despite_its_own_view_and_a_later_iterator() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::open(&directory.path().join("db"), DatabaseOptions::default()).unwrap();
+        write(&database, Some(vec![0; VALUE_BYTES]));
+        database.compact();
+        assert!(database.size().total_bytes > 4 * VALUE_BYTES as u64);
+        let merge = database.snapshot().merge_job(0);
+        write(&database, None);
+        let current = database.snapshot();
+        let _iterator = current.scan(&[0], &[u8::MAX]);
+        merge();
+        assert!(database.size().total_bytes < 2 * VALUE_BYTES as u64, "{:?}", database.size());
     }
 }

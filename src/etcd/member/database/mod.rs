@@ -84,7 +84,8 @@ struct Open {
 /// How large a database is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Bytes of its files and of what is not yet in one.
+    /// Bytes of its files and of what is not yet in one. Files that a merge has replaced do not count,
+    /// although a view's iterator can keep them on disk until the next write.
     pub total_bytes: u64,
     /// Estimate of what would be left after a full compaction.
     pub in_use_bytes: u64,
@@ -298,7 +299,7 @@ impl Open {
         let number = |name| self.survive("measure", self.db.property_int_value(name)).unwrap_or(0);
         let in_memory_bytes = number(properties::CUR_SIZE_ALL_MEM_TABLES);
         Size {
-            total_bytes: number(properties::TOTAL_SST_FILES_SIZE) + in_memory_bytes,
+            total_bytes: number(properties::LIVE_SST_FILES_SIZE) + in_memory_bytes,
             in_use_bytes: number(properties::ESTIMATE_LIVE_DATA_SIZE) + in_memory_bytes,
         }
     }

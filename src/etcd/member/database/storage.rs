@@ -12,9 +12,13 @@ pub trait StoredView: View + Send + Sync {
     /// How large the database is now, not at the view's instant.
     fn size(&self) -> Size;
 
-    /// Merges recent writes into older data, which frees what they replace or delete. Writes that are
-    /// still in memory are included if they delete or exceed `least_bytes`. Blocks for about a second.
-    fn merge_recent(&self, _least_bytes: u64) {}
+    /// A job that merges recent writes into older data, which frees what they replace or delete. Writes that
+    /// are still in memory are included if they delete or exceed `least_bytes`. It can block for seconds.
+    ///
+    /// Drop the view before running the job, because a merge preserves everything that a view can read.
+    fn merge_job(&self, _least_bytes: u64) -> Box<dyn FnOnce() + Send> {
+        Box::new(|| ())
+    }
 
     /// [`View::get`] for a record that the caller caches, so that the storage need not.
     fn get_once(&self, key: &[u8]) -> Option<Vec<u8>> {

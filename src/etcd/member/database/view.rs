@@ -40,11 +40,6 @@ impl DatabaseView {
         Self { state: Arc::new(State { seeker: Mutex::default(), snapshot, open }) }
     }
 
-    /// The database itself, as it is now.
-    pub(super) fn database(&self) -> &Open {
-        &self.state.open
-    }
-
     /// How large the database is now, not at the view's instant; cheap.
     pub fn size(&self) -> Size {
         self.state.open.size()
@@ -169,8 +164,9 @@ impl StoredView for DatabaseView {
         DatabaseView::size(self)
     }
 
-    fn merge_recent(&self, least_bytes: u64) {
-        self.database().merge_recent(least_bytes);
+    fn merge_job(&self, least_bytes: u64) -> Box<dyn FnOnce() + Send> {
+        let open = Arc::clone(&self.state.open);
+        Box::new(move || open.merge_recent(least_bytes))
     }
 
     fn get_once(&self, key: &[u8]) -> Option<Vec<u8>> {

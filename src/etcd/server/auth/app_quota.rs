@@ -18,6 +18,7 @@ use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use proa_etcd_api::v2::path;
 use proa_etcd_member::node::{Node, ReadView};
 
+use super::reclaim::{Merge, Merges, Step};
 use crate::space::Space;
 
 /// The part of the capacity that apps may fill.
@@ -27,15 +28,11 @@ const PEAK_PERCENT: u64 = 95;
 /// Below this part, a measurement is reused for [`MEASUREMENT_TTL`].
 const RELAXED_PERCENT: u64 = 75;
 const MEASUREMENT_TTL: Duration = Duration::from_millis(100);
-/// Longest wait for other writes or a merge; less than the 5 s that clients wait.
+/// Longest wait for other writes; less than the 5 s that clients wait.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for merges, which only a slow disk reaches. By default, a proposal waits as long for the disk.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Shortest time between two merges, unless apps have written meanwhile.
-const MERGE_INTERVAL: Duration = Duration::from_secs(2);
-/// For this long after a large write, merges repeat at the shorter interval. The versions that it replaced
-/// become garbage only once history is compacted, which happens asynchronously.
-const SETTLING_PERIOD: Duration = ADMISSION_TIMEOUT;
-const SETTLING_MERGE_INTERVAL: Duration = Duration::from_millis(200);
 /// A write whose result is unknown counts for one to two such periods: longer than a proposal lives.
 const ABANDONED_PERIOD: Duration = Duration::from_secs(10);
 /// Bytes of one database entry beside its key and value, rounded up.
@@ -54,15 +51,7 @@ struct State {
     measured: Option<Instant>,
     /// When [`Usage::abandoned_bytes`] was last rotated.
     rotated: Instant,
-    merge: Merge,
-    last_large_write: Option<Instant>,
-}
-
-#[derive(Clone, Copy)]
-enum Merge {
-    Due,
-    Running,
-    Ended(Instant),
+    merges: Merges,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -136,8 +125,7 @@ impl AppQuota {
             usage: Usage::default(),
             measured: None,
             rotated: Instant::now(),
-            merge: Merge::Due,
-            last_large_write: None,
+            merges: Merges::default(),
         };
         Self { node: node.clone(), space: Arc::clone(space), quota_bytes, state: Mutex::new(state) }
     }
@@ -151,21 +139,36 @@ impl AppQuota {
             return Ok(None);
         }
         let bytes = cost_bytes(op, &self.node.view());
-        let deadline = Instant::now() + ADMISSION_TIMEOUT;
+        let arrived = Instant::now();
+        let mut contended_since = None;
         loop {
-            let now = Instant::now();
-            match self.try_reserve(bytes, now) {
-                Verdict::Admit => return Ok(Some(Reservation { quota: self, bytes, is_complete: false })),
-                Verdict::Wait if now >= deadline => return Err(EtcdError::TooManyRequests),
-                Verdict::Full if now >= deadline || !self.is_merging(now) => return Err(EtcdError::NoSpace),
-                Verdict::Wait | Verdict::Full => tokio::time::sleep(RETRY_INTERVAL).await,
+            {
+                // One lock for both decisions: a merge must not end between the measurement and a refusal.
+                let mut state = self.state();
+                let now = Instant::now();
+                match self.try_reserve(&mut state, bytes, now) {
+                    Verdict::Admit => {
+                        return Ok(Some(Reservation { quota: self, bytes, is_complete: false }));
+                    }
+                    Verdict::Wait if now >= *contended_since.get_or_insert(now) + ADMISSION_TIMEOUT => {
+                        return Err(EtcdError::TooManyRequests);
+                    }
+                    Verdict::Wait => {}
+                    Verdict::Full if now >= arrived + RECLAIM_TIMEOUT => return Err(EtcdError::NoSpace),
+                    Verdict::Full => match state.merges.step(arrived, now) {
+                        Step::Refuse => return Err(EtcdError::NoSpace),
+                        Step::Wait => {}
+                        Step::MergeAll => self.merge(&mut state, 0, now),
+                        Step::MergeFlushed => self.merge(&mut state, self.quota_bytes / 100, now),
+                    },
+                }
             }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    fn try_reserve(&self, bytes: u64, now: Instant) -> Verdict {
-        let mut state = self.state();
-        let State { usage, measured, rotated, .. } = &mut *state;
+    fn try_reserve(&self, state: &mut State, bytes: u64, now: Instant) -> Verdict {
+        let State { usage, measured, rotated, merges } = state;
         if now.saturating_duration_since(*rotated) >= ABANDONED_PERIOD {
             (usage.abandoned_bytes, *rotated) = ([0, usage.abandoned_bytes[0]], now);
         }
@@ -179,7 +182,7 @@ impl AppQuota {
             usage.in_flight_bytes += bytes;
             // A large write makes enough garbage to be worth a merge.
             if bytes > self.quota_bytes / 100 {
-                state.last_large_write = Some(now);
+                merges.last_large_write = Some(now);
             }
         }
         verdict
@@ -196,23 +199,14 @@ impl AppQuota {
         };
     }
 
-    /// Starts a merge if one is due; whether one is running or will follow soon.
-    fn is_merging(self: &Arc<Self>, now: Instant) -> bool {
-        let mut state = self.state();
-        let is_settling = state.last_large_write.is_some_and(|at| now < at + SETTLING_PERIOD);
-        let (interval, flush_bytes) =
-            if is_settling { (SETTLING_MERGE_INTERVAL, 0) } else { (MERGE_INTERVAL, self.quota_bytes / 100) };
-        match state.merge {
-            Merge::Running => return true,
-            Merge::Ended(at) if now.saturating_duration_since(at) < interval => return is_settling,
-            Merge::Due | Merge::Ended(_) => state.merge = Merge::Running,
-        }
-        let quota = Arc::clone(self);
+    /// Starts a merge, which first flushes the write buffer if that exceeds `flush_bytes`.
+    fn merge(self: &Arc<Self>, state: &mut State, flush_bytes: u64, now: Instant) {
+        state.merges.last = Some(Merge { started: now, ended: None });
+        let (quota, job) = (Arc::clone(self), self.node.view().view.merge_job(flush_bytes));
         tokio::task::spawn_blocking(move || {
-            quota.node.view().view.merge_recent(flush_bytes);
-            quota.state().merge = Merge::Ended(Instant::now());
+            job();
+            quota.state().merges.last = Some(Merge { started: now, ended: Some(Instant::now()) });
         });
-        true
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -10,6 +10,7 @@ mod connection;
 mod jwt;
 mod passwords;
 mod pem;
+mod reclaim;
 mod tokens;
 
 use std::sync::Arc;

@@ -274,7 +274,7 @@ impl<V: StoredView> StoredView for CachedView<V> {
         self.snapshot.size()
     }
 
-    fn merge_recent(&self, least_bytes: u64) {
-        self.snapshot.merge_recent(least_bytes);
+    fn merge_job(&self, least_bytes: u64) -> Box<dyn FnOnce() + Send> {
+        self.snapshot.merge_job(least_bytes)
     }
 }
