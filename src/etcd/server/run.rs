@@ -406,6 +406,7 @@ fn front(config: &Config, node: &Node, jwt: Option<Jwt>, ending: Ending) -> Arc<
         serves_json,
         limits,
         json_calls,
+        scans: Arc::default(),
         metrics,
         keys,
         ending,

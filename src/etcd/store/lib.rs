@@ -50,7 +50,7 @@ pub use keys::{RAFT_PREFIX, VERSION_SUFFIX_BYTES};
 pub use leases::{Grant, lease_keys};
 pub use machine::{Corrupt, Machine, Outcome, Reply};
 pub use members::{members, record_member};
-pub use range::range;
+pub use range::{range, scans_more_than};
 pub use record::{Head, LeaseRecord, without_value};
 pub use scrub::{Scrub, scrub};
 pub use txn::read_txn;

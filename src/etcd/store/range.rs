@@ -45,6 +45,14 @@ pub fn range(view: &dyn View, head: Head, request: &RangeRequest) -> Result<Rang
     Ok(RangeResponse { header: header(head.revision), kvs, more, count })
 }
 
+/// Whether the range of a request holds more than `versions` stored versions. The check reads at most that many.
+///
+/// The request's limit is irrelevant, because a range is counted to its end.
+pub fn scans_more_than(view: &dyn View, request: &RangeRequest, versions: usize) -> bool {
+    let (from, end) = keys::bounds(&request.key, &request.range_end);
+    !request.range_end.is_empty() && view.keys(&from, &end).nth(versions).is_some()
+}
+
 /// A response header with nothing but the revision.
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })

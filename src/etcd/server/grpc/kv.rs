@@ -14,6 +14,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::pb::kv_server::Kv;
+use super::scans::scan;
 use super::{Front, refuse, unexpected};
 
 #[tonic::async_trait]
@@ -28,6 +29,11 @@ impl Kv for Front {
             }
             self.node.linearizable().await.map_err(|error| super::degraded::explain(&self.node, error))?;
         }
+        let permit = match request.range_end.is_empty() {
+            true => None,
+            // Boxed, to keep the future of a single key's read small.
+            false => Box::pin(self.admit_scan(vec![&request])).await?,
+        };
         // What may be read is decided by the state that is read.
         let now = self.node.view();
         if self.auth.judges(&now) {
@@ -37,7 +43,7 @@ impl Kv for Front {
             proa_etcd_store::range(&now.view, now.head, &request)
         } else {
             // May walk over many keys: not on a thread that serves others.
-            blocking(move || proa_etcd_store::range(&now.view, now.head, &request)).await?
+            scan(permit, move || proa_etcd_store::range(&now.view, now.head, &request)).await?
         }
         .map_err(refuse)?;
         add(&METRICS.ranges);
@@ -112,11 +118,12 @@ impl Front {
         if !is_serializable(&request) {
             self.node.linearizable().await.map_err(refuse)?;
         }
+        let permit = Box::pin(self.admit_scan(ranges(&request))).await?;
         let now = self.node.view();
         if self.auth.judges(&now) {
             self.auth.admit(by, &needs::txn(&request), &now).map_err(refuse)?;
         }
-        blocking(move || proa_etcd_store::read_txn(&now.view, now.head, &request)).await?.map_err(refuse)
+        scan(permit, move || proa_etcd_store::read_txn(&now.view, now.head, &request)).await?.map_err(refuse)
     }
 }
 
@@ -129,6 +136,16 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 fn ops(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
+}
+
+/// The reads of both branches, at any depth.
+fn ranges(request: &TxnRequest) -> Vec<&RangeRequest> {
+    let nested = ops(request).flat_map(|op| match &op.request {
+        Some(Inner::RequestRange(range)) => vec![range],
+        Some(Inner::RequestTxn(inner)) => ranges(inner),
+        Some(Inner::RequestPut(_) | Inner::RequestDeleteRange(_)) | None => Vec::new(),
+    });
+    nested.collect()
 }
 
 /// Source: etcd's `isTxnSerializable`.

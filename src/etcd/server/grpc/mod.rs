@@ -19,6 +19,7 @@ mod maintenance;
 pub(crate) mod pb;
 mod queue;
 mod rights;
+mod scans;
 pub(crate) mod watch;
 
 use std::future::ready;
@@ -107,6 +108,8 @@ pub struct Front {
     /// A place for each call that the JSON gateway may have under way: to the services
     /// it is one more connection, with `--max-concurrent-streams` of its own.
     pub json_calls: Arc<Semaphore>,
+    /// The queues of long reads.
+    pub scans: Arc<scans::Scans>,
     /// `--metrics`.
     pub metrics: Detail,
     /// How many keys there are.

@@ -152,3 +152,20 @@ fn a_put_may_keep_value_or_lease() {
     assert_eq!(start().refused(keep_value("b")), EtcdError::KeyNotFound);
     assert_eq!(start().refused(keep_lease("b")), EtcdError::KeyNotFound);
 }
+
+#[test]
+fn the_length_of_a_scan_counts_versions_and_ignores_the_limit() {
+    let store = Store::after([put("a", "1"), put("a", "2"), put("b", "1"), put("c", "1")]);
+    #[rustfmt::skip]
+    let rows = [
+        ("three versions",  "a", "c",  2, true),
+        ("not more",        "a", "c",  3, false),
+        ("to the last key", "a", "\0", 3, true),
+        ("a single key",    "a", "",   0, false),
+        ("an empty range",  "c", "a",  0, false),
+    ];
+    for (name, key, range_end, versions, want) in rows {
+        let request = RangeRequest { range_end: range_end.into(), limit: 1, ..read(key) };
+        assert_eq!(proa_etcd_store::scans_more_than(&store.view, &request, versions), want, "{name}");
+    }
+}
