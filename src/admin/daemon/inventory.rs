@@ -129,7 +129,7 @@ async fn follow_once(daemon: &Daemon) -> Result {
     let (key, end) = prefix_range(PREFIX.as_bytes());
     let is_change =
         |item: &WatchItem| ready(!matches!(item, WatchItem::Begun { .. } | WatchItem::Progress { .. }));
-    let mut changes = daemon.client()?.watch(key, end, revision + 1).filter(is_change);
+    let mut changes = daemon.client()?.watch_once(key, end, revision + 1).filter(is_change);
     while describe(daemon).await == own && timeout(CHECK_INTERVAL, changes.next()).await.is_err() {}
     Ok(())
 }

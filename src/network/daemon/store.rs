@@ -28,7 +28,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// Small, because a service's record includes its history.
-const PAGE_RECORDS: i64 = 100;
+const SERVICES_PER_PAGE: i64 = 100;
+/// Large, because the store counts all remaining keys for each page, and every machine reads them after an outage.
+const OWN_RECORDS_PER_PAGE: i64 = 10_000;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 type Changes = stream::Select<Watch, Watch>;
@@ -95,8 +97,8 @@ impl Task {
     async fn follow(&mut self) -> Result<Infallible, Failure> {
         let mut cluster = Cluster::default();
         let services = format!("{}services/", self.fleet_prefix);
-        let (own, loaded) = self.load(PREFIX, &mut cluster).await?;
-        let mut changes = stream::select(own, self.load(&services, &mut cluster).await?.0);
+        let (own, loaded) = self.load(PREFIX, OWN_RECORDS_PER_PAGE, &mut cluster).await?;
+        let mut changes = stream::select(own, self.load(&services, SERVICES_PER_PAGE, &mut cluster).await?.0);
         cluster.revision = loaded;
         let mut maintenance = interval(MAINTENANCE_INTERVAL);
         maintenance.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -120,11 +122,11 @@ impl Task {
         }
     }
 
-    /// Reads a prefix. Returns the watch that continues it, and the revision that was read.
-    async fn load(&self, prefix: &str, cluster: &mut Cluster) -> Result<(Watch, i64), Failure> {
+    /// Reads a prefix in pages of `limit` records. Returns the watch that continues it, and the revision that was read.
+    async fn load(&self, prefix: &str, limit: i64, cluster: &mut Cluster) -> Result<(Watch, i64), Failure> {
         let (start, end) = prefix_range(prefix.as_bytes());
         let (key, range_end) = (start.clone(), end.clone());
-        let mut request = RangeRequest { key, range_end, limit: PAGE_RECORDS, ..Default::default() };
+        let mut request = RangeRequest { key, range_end, limit, ..Default::default() };
         loop {
             let page = self.client.range(request.clone()).await?;
             if request.revision == 0 {

@@ -202,10 +202,13 @@ async fn publish_endpoints(
 }
 
 async fn follow_inventory(client: Client, machines: String, progress: Arc<Progress>) {
-    read(&client, &machines).await;
-    let watch = read_and_watch(&client, inventory::PREFIX).await;
-    progress.loads.fetch_add(1, Relaxed);
-    watch.count().await;
+    for round in 0.. {
+        let revision = read(&client, inventory::PREFIX).await;
+        read(&client, &machines).await;
+        progress.loads.fetch_add(usize::from(round == 0), Relaxed);
+        let (key, end) = prefix_range(inventory::PREFIX.as_bytes());
+        client.watch_once(key, end, revision + 1).count().await;
+    }
 }
 
 /// Like [`Store::watch`], which does not resume: after a lost connection, proad reads the keys again.
