@@ -93,8 +93,12 @@ make_esp() {
     # mkfs.vfat ignores SOURCE_DATE_EPOCH for the label's timestamp.
     mkfs.vfat --invariant -n ESP -i 50524f41 "$work/esp" >/dev/null
     mmd -i "$work/esp" ::/EFI ::/EFI/BOOT ::/syslinux
-    put_on_esp "$work/BOOTX64.EFI" /EFI/BOOT/BOOTX64.EFI
     put_on_esp buildroot/cmdline.txt /cmdline.txt
+    # A temporary file moves both copies of the kernel and the initrd close to the slot. The first one must be in
+    # reach of zstd's window, because zstd indexes only a few positions of data that it has already matched.
+    truncate -s "$((esp_size - 8 - 2 * ($(stat -c %s "$work/BOOTX64.EFI") >> 20)))M" "$work/gap"
+    put_on_esp "$work/gap" /gap
+    put_on_esp "$work/BOOTX64.EFI" /EFI/BOOT/BOOTX64.EFI
 }
 
 # A BIOS starts the program of the first sector, that starts SYSLINUX on the boot partition, and
@@ -103,9 +107,6 @@ make_esp() {
 add_bios_loader() {
     local debian=$1
     printf 'DEFAULT proa\nLABEL proa\nLINUX /syslinux/vmlinuz\nINITRD /syslinux/initrd\nAPPEND %s\n' "$cmdline" >"$work/syslinux.cfg"
-    # A temporary file moves these copies closer to the slot, into reach of zstd's window.
-    truncate -s "$((192 - ($(stat -c %s "$work/BOOTX64.EFI") >> 20)))M" "$work/gap"
-    put_on_esp "$work/gap" /gap
     put_on_esp "$out/vmlinuz" /syslinux/vmlinuz
     put_on_esp "$out/initrd" /syslinux/initrd
     put_on_esp "$work/syslinux.cfg" /syslinux/syslinux.cfg
@@ -190,10 +191,8 @@ place "$out/slot" $slot_a_start
 mv "$work/disk" "$out/proa.img"
 # A window of 256 MiB reaches from the slot back to the kernel and the binary in the
 # boot partition, so these are in the download once. `zstd -d --long=28` unpacks it.
-# With worker threads, or with its default search for long matches, zstd misses megabytes of them,
-# depending on their offsets.
-zstd -q -f --single-thread -12 --long=28 --zstd=ldmMinMatch=1024,ldmHashRateLog=7,ldmHashLog=23 \
-    "$out/proa.img" -o "$out/proa.img.zst"
+# With worker threads, zstd misses megabytes of these matches, depending on their offsets.
+zstd -q -f --single-thread -12 --long=28 "$out/proa.img" -o "$out/proa.img.zst"
 echo "$key" >"$out/image.key"
 
 echo "image: kernel $(stat -c %s "$out/vmlinuz"), initrd $(stat -c %s "$out/initrd")," \
