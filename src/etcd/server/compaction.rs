@@ -123,12 +123,10 @@ pub async fn run(node: Node, how: AutoCompaction, space: Arc<Space>, quota_bytes
             AutoCompaction::Bounded => {
                 let written_bytes = *written.borrow_and_update();
                 let now = Look { at: started.elapsed(), revision: head.revision, written_bytes };
-                let files_bytes = space.size().total_bytes;
-                let all_bytes = quota_bytes.min(files_bytes.saturating_add(space.spare_bytes()));
                 // The files are measured only periodically and lack unflushed writes. The app quota counts
                 // those, so a burst could reach it before any history is compacted.
-                let taken_bytes = files_bytes.max(node.view().view.size().total_bytes);
-                bounded.look(now, Room { taken_bytes, all_bytes })
+                let taken_bytes = space.database_bytes().max(node.view().view.size().total_bytes);
+                bounded.look(now, Room { taken_bytes, all_bytes: space.capacity_bytes(quota_bytes) })
             }
             AutoCompaction::Periodic(_) => past.look(head.revision),
             AutoCompaction::Revisions(kept) => Some(head.revision - kept),

@@ -80,9 +80,15 @@ impl Space {
         self.total_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that the database may still take of the disk.
-    pub fn spare_bytes(&self) -> u64 {
-        self.spare_bytes.load(Ordering::Relaxed)
+    /// The size that the database may reach: the quota, or what the disk allows if that is less.
+    pub fn capacity_bytes(&self, quota_bytes: u64) -> u64 {
+        match self.total_bytes.load(Ordering::Acquire) {
+            // The disk has not been measured yet.
+            0 => quota_bytes,
+            files_bytes => {
+                quota_bytes.min(files_bytes.saturating_add(self.spare_bytes.load(Ordering::Relaxed)))
+            }
+        }
     }
 
     /// How large the database is, as last seen.
@@ -115,9 +121,10 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
         match tokio::task::spawn_blocking(move || look_at(&look, at.view().view.size().in_use_bytes)).await {
             Ok(Ok(seen)) => {
                 node.set_free_bytes(seen.free_bytes);
-                space.total_bytes.store(seen.total_bytes, Ordering::Relaxed);
                 space.in_use_bytes.store(seen.in_use_bytes, Ordering::Relaxed);
                 space.spare_bytes.store(seen.free_bytes.saturating_sub(LOW_BYTES), Ordering::Relaxed);
+                // After the free space, because this marks the disk as measured.
+                space.total_bytes.store(seen.total_bytes, Ordering::Release);
                 space.low.store(is_over_quota(space.is_low(), seen, quota_bytes), Ordering::Relaxed);
                 let was_exhausted = space.exhausted.load(Ordering::Relaxed);
                 space.exhausted.store(is_over_quota(was_exhausted, seen, alarm_bytes), Ordering::Relaxed);
@@ -215,6 +222,20 @@ mod tests {
         for (name, was_short, in_use_bytes, total_bytes, free_bytes, want) in rows {
             let seen = Seen { total_bytes, in_use_bytes, free_bytes };
             assert_eq!(is_over_quota(was_short, seen, quota), want, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_capacity_is_the_quota_unless_the_disk_is_known_to_be_smaller() {
+        let rows =
+            [("not measured", 0, 0, 100), ("a large disk", 10, 500, 100), ("a small disk", 10, 20, 30)];
+        for (name, files_bytes, spare_bytes, want) in rows {
+            let space = Space {
+                total_bytes: files_bytes.into(),
+                spare_bytes: spare_bytes.into(),
+                ..Space::default()
+            };
+            assert_eq!(space.capacity_bytes(100), want, "{name}");
         }
     }
 

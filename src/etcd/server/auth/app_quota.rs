@@ -30,8 +30,6 @@ const RELAXED_PERCENT: u64 = 75;
 const MEASUREMENT_TTL: Duration = Duration::from_millis(100);
 /// Longest wait for other writes; less than the 5 s that clients wait.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for merges, which only a slow disk reaches. By default, a proposal waits as long for the disk.
-const RECLAIM_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A write whose result is unknown counts for one to two such periods: longer than a proposal lives.
 const ABANDONED_PERIOD: Duration = Duration::from_secs(10);
@@ -154,7 +152,6 @@ impl AppQuota {
                         return Err(EtcdError::TooManyRequests);
                     }
                     Verdict::Wait => {}
-                    Verdict::Full if now >= arrived + RECLAIM_TIMEOUT => return Err(EtcdError::NoSpace),
                     Verdict::Full => match state.merges.step(arrived, now) {
                         Step::Refuse => return Err(EtcdError::NoSpace),
                         Step::Wait => {}
@@ -192,11 +189,7 @@ impl AppQuota {
         usage.stored_bytes = self.node.view().view.size().total_bytes;
         usage.completed_bytes = 0;
         usage.members = self.node.members().len().max(1) as u64;
-        usage.capacity_bytes = match self.space.size().total_bytes {
-            // The disk has not been measured yet.
-            0 => self.quota_bytes,
-            files_bytes => self.quota_bytes.min(files_bytes.saturating_add(self.space.spare_bytes())),
-        };
+        usage.capacity_bytes = self.space.capacity_bytes(self.quota_bytes);
     }
 
     /// Starts a merge, which first flushes the write buffer if that exceeds `flush_bytes`.

@@ -8,6 +8,8 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(2);
 /// become garbage only once history is compacted, which happens asynchronously.
 const SETTLING_PERIOD: Duration = Duration::from_secs(3);
 const SETTLING_MERGE_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest wait for merges, which only a slow disk reaches. By default, a proposal waits as long for the disk.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The events that determine when the next merge is worthwhile.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,8 +41,12 @@ impl Merges {
     /// Plans for a write that has waited since `arrived`.
     ///
     /// It is refused only after a merge that *started* once the last large write had settled, so a slow disk
-    /// delays it instead. Writes that are admitted after its arrival do not extend that period.
+    /// delays it instead, for up to [`RECLAIM_TIMEOUT`]. Writes that are admitted after its arrival do not extend
+    /// the settling period.
     pub fn step(&self, arrived: Instant, now: Instant) -> Step {
+        if now >= arrived + RECLAIM_TIMEOUT {
+            return Step::Refuse;
+        }
         let settled = self.last_large_write.map(|at| at.min(arrived) + SETTLING_PERIOD);
         let is_settling = settled.is_some_and(|at| self.last.is_none_or(|merge| merge.started < at));
         let (interval, merge, otherwise) = match is_settling {
@@ -69,6 +75,7 @@ mod tests {
             // The last large write, the last merge's start and end, and the current time.
             ("no merge yet",               None,         None,                         10_000, Step::MergeFlushed),
             ("a merge is running",         None,         Some((10_000, None)),         15_000, Step::Wait),
+            ("it takes too long",          None,         Some((10_000, None)),         17_000, Step::Refuse),
             ("a recent merge",             None,         Some((9_000, Some(9_100))),   10_000, Step::Refuse),
             ("an old merge",               None,         Some((7_000, Some(7_100))),   10_000, Step::MergeFlushed),
             ("no merge since a write",     Some(1_000),  None,                         10_000, Step::MergeAll),
