@@ -14,7 +14,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::pb::kv_server::Kv;
-use super::scans::scan;
+use super::scans::{ranges, scan};
 use super::{Front, refuse, unexpected};
 
 #[tonic::async_trait]
@@ -32,7 +32,7 @@ impl Kv for Front {
         let permit = match request.range_end.is_empty() {
             true => None,
             // Boxed, to keep the future of a single key's read small.
-            false => Box::pin(self.admit_scan(vec![&request])).await?,
+            false => Box::pin(self.admit_scan(vec![request.clone()])).await?,
         };
         // What may be read is decided by the state that is read.
         let now = self.node.view();
@@ -134,18 +134,8 @@ pub(super) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }
 
-fn ops(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
+pub(super) fn ops(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
-}
-
-/// The reads of both branches, at any depth.
-fn ranges(request: &TxnRequest) -> Vec<&RangeRequest> {
-    let nested = ops(request).flat_map(|op| match &op.request {
-        Some(Inner::RequestRange(range)) => vec![range],
-        Some(Inner::RequestTxn(inner)) => ranges(inner),
-        Some(Inner::RequestPut(_) | Inner::RequestDeleteRange(_)) | None => Vec::new(),
-    });
-    nested.collect()
 }
 
 /// Source: etcd's `isTxnSerializable`.

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use proa_etcd_api::etcdserverpb::RangeRequest;
+use proa_etcd_api::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::Front;
-use super::kv::blocking;
+use super::kv::{blocking, ops};
 
 /// A scan of up to this many stored versions never queues. It takes about as long as starting a thread.
 const SHORT_SCAN_VERSIONS: usize = 256;
@@ -38,11 +38,11 @@ impl Front {
     /// Waits until `ranges` may be read. Take the view afterwards, and pass the permit to [`scan`].
     pub(super) async fn admit_scan(
         &self,
-        ranges: Vec<&RangeRequest>,
+        ranges: Vec<RangeRequest>,
     ) -> Result<Option<OwnedSemaphorePermit>, Status> {
         let Scans { unrestricted, restricted } = &*self.scans;
         let is_long = async {
-            let (ranges, now): (Vec<_>, _) = (ranges.into_iter().cloned().collect(), self.node.view());
+            let now = self.node.view();
             blocking(move || {
                 ranges.iter().any(|it| proa_etcd_store::scans_more_than(&now.view, it, SHORT_SCAN_VERSIONS))
             })
@@ -50,6 +50,21 @@ impl Front {
         };
         admit(if self.auth.bounds().is_some() { restricted } else { unrestricted }, is_long).await
     }
+}
+
+/// The ranges that a transaction may read, at any depth: in its comparisons and in both branches.
+pub(super) fn ranges(request: &TxnRequest) -> Vec<RangeRequest> {
+    let compared = request.compare.iter().map(|compare| RangeRequest {
+        key: compare.key.clone(),
+        range_end: compare.range_end.clone(),
+        ..RangeRequest::default()
+    });
+    let read = ops(request).flat_map(|op| match &op.request {
+        Some(Request::RequestRange(range)) => vec![range.clone()],
+        Some(Request::RequestTxn(inner)) => ranges(inner),
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => Vec::new(),
+    });
+    compared.chain(read).collect()
 }
 
 /// Runs a scan on a thread, which keeps the permit even if the client leaves.
@@ -82,8 +97,26 @@ mod tests {
     use std::future::{pending, ready};
 
     use futures_util::FutureExt as _;
+    use proa_etcd_api::etcdserverpb::{Compare, RequestOp};
 
     use super::*;
+
+    #[test]
+    fn a_transaction_scans_its_comparisons_and_both_branches() {
+        let range =
+            |key: &'static str| RangeRequest { key: key.into(), range_end: "z".into(), ..Default::default() };
+        let compare = |key: &'static str| {
+            vec![Compare { key: key.into(), range_end: "z".into(), ..Default::default() }]
+        };
+        let branch = |request| vec![RequestOp { request: Some(request) }];
+        let inner = TxnRequest { compare: compare("c"), ..TxnRequest::default() };
+        let request = TxnRequest {
+            compare: compare("a"),
+            success: branch(Request::RequestRange(range("b"))),
+            failure: branch(Request::RequestTxn(inner)),
+        };
+        assert_eq!(ranges(&request), ["a", "b", "c"].map(range));
+    }
 
     #[test]
     fn only_long_scans_queue_and_a_cancelled_one_gives_up_its_place() {
