@@ -19,7 +19,7 @@ pub struct Index(Vec<Driver>);
 impl Index {
     /// Omits the drivers in `modprobe.blacklist=`.
     pub fn parse(text: &str, words: &[Word]) -> Self {
-        let lists = words.iter().filter(|word| word.key == "modprobe.blacklist");
+        let lists = words.iter().filter(|word| word.key == proa_config::boot_parameters::BLACKLIST);
         let blacklist: Vec<String> = lists
             .filter_map(|word| word.value.as_deref())
             .flat_map(|it| it.split(','))
