@@ -1,5 +1,10 @@
 //! The audit log names who changed what, and holds no values.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+use std::time::Duration;
+
+use proa_test_support::etcd::wait_for;
 use proa_test_support::namespaces::alone;
 use proa_test_support::place::text;
 use serde_json::json;
@@ -81,5 +86,22 @@ fn changes_and_refusals_are_logged_with_the_users_name() {
         for absent in ["SECRET", "of-a-", "object=\"no\""] {
             assert!(!store.contains(absent) && !fleetd.contains(absent), "{absent} is in\n{store}{fleetd}");
         }
+    });
+}
+
+#[test]
+fn a_tcp_health_check_is_not_logged_and_hides_no_refusal() {
+    alone(|| {
+        let cluster = Cluster::start(1, &[]);
+        let [check, plaintext] = ["", "GET /version HTTP/1.1\r\n\r\n"].map(|request| {
+            let mut stream = TcpStream::connect("10.99.0.1:2379").unwrap();
+            stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            stream.write_all(request.as_bytes()).unwrap();
+            stream.shutdown(Shutdown::Write).unwrap();
+            stream.read_to_end(&mut Vec::new()).unwrap();
+            format!("rejected connection from {}:", stream.local_addr().unwrap())
+        });
+        wait_for("the refusal in the log", || cluster.log("etcd").contains(&plaintext).then_some(()));
+        assert!(!cluster.log("etcd").contains(&check), "{}", cluster.log("etcd"));
     });
 }

@@ -166,9 +166,11 @@ impl ServerTls {
     /// # Errors
     /// What the connection or the client's certificate lacks.
     pub async fn accept(&self, stream: Socket) -> io::Result<Caller> {
-        let from = stream.peer();
+        let from = stream.peer().ok();
+        // A TCP health check sends nothing. Logging it would use up the rate limit, and hide real refusals.
+        let has_input = stream.peek().await?.is_some();
         let shaken = self.shake(stream).await;
-        if let (Err(error), Ok(from)) = (&shaken, from) {
+        if let (Err(error), Some(from)) = (&shaken, from.filter(|_| has_input)) {
             self.refusals.tell(from, error);
         }
         shaken
