@@ -107,7 +107,7 @@ package-check: package
 release: image
 	buildroot/release.sh
 
-dist: tools
+dist:
 	@buildroot/dist.sh
 
 outdated:

@@ -66,6 +66,7 @@ check_versions() {
 [ "${PROA_PACKAGES:-current}" = current ] ||
     fail "PROA_PACKAGES=$PROA_PACKAGES selects a package list that may be stale; unset it"
 commit=$(clean_commit)
+make --no-print-directory tools
 mkdir -p build
 work=$(mktemp -d "$PWD/build/dist.XXXXXX")
 trap 'rm -rf "$work"' EXIT

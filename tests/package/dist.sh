@@ -96,7 +96,8 @@ set_up_checkout() {
     # shellcheck disable=SC2016 # for the script
     echo 'debian_security=${SECURITY_MIRROR:-$debian_security}' >>buildroot/apt.sh
     printf 'Package: bash\nVersion: 5.2-10\n' >"$work/demo/licenses/bash"
-    for name in setup cargo-cache rocksdb jemalloc debian kernel; do stub $name </dev/null; done
+    stub setup <<<'touch ~/set-up'
+    for name in cargo-cache rocksdb jemalloc debian kernel; do stub $name </dev/null; done
     stub demo-images <<<'echo ~/demo'
     stub progress <<'END'
 [ "$1" = programs ] || exit 0
@@ -172,6 +173,7 @@ test_refusals() {
     done
     echo >>Cargo.toml
     refused 'a changed file' 'dist: the tree has uncommitted changes, such as Cargo.toml; *'
+    [ ! -e "$work/set-up" ] || fail 'the slow set-up ran before the checks that do not need it'
     git checkout --quiet Cargo.toml
     touch new
     refused 'an untracked file' 'dist: the tree has uncommitted changes, such as new; *'
