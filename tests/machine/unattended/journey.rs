@@ -104,10 +104,7 @@ fn print_requests(site: &Site, samples: &[Sample]) {
         println!("{:4} s {:5.1} s {outcome:?}", (*started - start).as_secs(), latency.as_secs_f64());
     }
     if samples.iter().any(|sample| sample.result.is_err()) {
-        for number in 1..=3 {
-            let journal = format!("timeout 120 proactl exec -m 10.99.0.{number} journalctl -n 400");
-            println!("--- journal of machine {number}:\n{}", site.operator.attempt(&journal).1);
-        }
+        site.print_journals(3);
     }
 }
 

@@ -55,13 +55,18 @@ fn the_iso_installs_from_a_cd_drive_and_a_usb_stick_and_survives_a_power_cut() {
             });
         }
     });
-    let machines = [site.power_on(1, "raw", &uefi(&cd)), site.power_on(2, "raw", usb)];
-    machines.iter().for_each(|machine| drop(machine.hear(INSTALLED)));
-    drop(machines.into_iter().next().inspect(|_| {
-        site.operator.wait_for("proactl exec -m 10.99.0.1 efibootmgr", &["* Proa"]);
-    }));
+    let [first, second] = [site.power_on(1, "raw", &uefi(&cd)), site.power_on(2, "raw", usb)];
+    first.hear(INSTALLED);
+    second.hear(INSTALLED);
+    site.operator.wait_for("proactl exec -m 10.99.0.1 efibootmgr", &["* Proa"]);
+
+    // The first machine stays on, because either one may have become the store's only member.
+    drop(second);
     let _from_its_disk = site.power_on(2, "raw", "");
-    site.operator.wait_for("proactl exec -m 10.99.0.2 etcdctl put a b", &["OK"]);
+    let _journals = site.journals_on_failure(2);
+    site.operator.wait_for("proactl exec -m 10.99.0.2 etcdctl put a written", &["OK"]);
+    site.operator.wait_for("proactl exec -m 10.99.0.1 etcdctl get a", &["written"]);
+    assert_eq!(site.operator.run("etcdctl member list").lines().count(), 1);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Child;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use proa_qemu::{Accel, Image, registry, spawn::spawn};
 use proa_test_support::console::{DRIVE_OPTIONS, Machine};
@@ -19,6 +20,22 @@ pub const MAC_PREFIX: [u8; 3] = [0xbc, 0x24, 0x11];
 
 /// Emulated members would spend most of their CPU time on the default heartbeats.
 const SLOW_TIMERS: &str = "--set etcd.heartbeat-interval=600 --set etcd.election-timeout=3000";
+
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// See [`Site::journals_on_failure`].
+pub struct Journals<'a> {
+    site: &'a Site,
+    machines: usize,
+}
+
+impl Drop for Journals<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.site.print_journals(self.machines);
+        }
+    }
+}
 
 pub struct Site {
     pub operator: Operator,
@@ -109,9 +126,23 @@ impl Site {
         self.power_on(number, "qcow2", &CDROM.replace("FILE", &format!("HOME/{number}.iso")))
     }
 
+    /// Prints the end of the journals of the first `machines` machines.
+    pub fn print_journals(&self, machines: usize) {
+        for number in 1..=machines {
+            let journal = format!("proactl exec -m 10.99.0.{number} journalctl -n 400");
+            let (_, output) = self.operator.attempt_within(JOURNAL_TIMEOUT, "TERM", &journal);
+            println!("--- journal of machine {number}:\n{output}");
+        }
+    }
+
+    /// A guard that prints the journals if the test fails. Create it after the machines, so that they still run.
+    pub fn journals_on_failure(&self, machines: usize) -> Journals<'_> {
+        Journals { site: self, machines }
+    }
+
     /// Checks that three machines form an authenticated cluster, and deploys the demo.
     pub fn run_application(&self) {
-        let operator = &self.operator;
+        let (operator, _journals) = (&self.operator, self.journals_on_failure(3));
         operator.wait_for(
             "fleetctl list-machines --no-legend 2>/dev/null",
             &["10.99.0.1", "10.99.0.2", "10.99.0.3"],
