@@ -1,7 +1,7 @@
 //! `fleetctl ps`.
 
 use argh::{ArgsInfo, FromArgs};
-use proa_fleet_model::service::records::Phase;
+use proa_fleet_model::service::{records::Phase, status::VersionStatus};
 use serde::Serialize;
 
 use super::lists::{self, Format};
@@ -47,6 +47,12 @@ struct Row {
     ports: String,
 }
 
+/// The resolved image of a replica's `version`, if it differs from that of the `current` version.
+fn other_image(history: &[VersionStatus], version: u32, current: u32) -> Option<String> {
+    let image = |version| history.iter().find(|it| it.version == version).map(|it| &it.image);
+    image(version).filter(|it| Some(*it) != image(current)).map(lists::image)
+}
+
 pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8, Error> {
     let (project, mut rows) = (project::name(selection)?, Vec::new());
     for service in project::services(remote, project.as_ref(), &args.names)
@@ -71,12 +77,8 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
             rows.push(Row { status: format!("{}{reason}", row.status), ..row.clone() });
         }
         for replica in service.replicas.iter().filter(|it| args.all || it.phase != Phase::Completed) {
-            let image = service
-                .history
-                .iter()
-                .find(|it| it.version == replica.version)
-                .map(|it| lists::image(&it.image));
-            let image = image.filter(|_| replica.version != service.version).unwrap_or(row.image.clone());
+            let image = other_image(&service.history, replica.version, service.version);
+            let image = image.unwrap_or(row.image.clone());
             let (name, machine, status) =
                 (replica.unit.stem().to_owned(), replica.machine.clone(), replica.summary().to_owned());
             rows.push(Row { name, image, machine, status, restarts: replica.restarts, ..row.clone() });
@@ -103,4 +105,19 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
         ]
     });
     Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_replica_shows_its_digest_only_if_the_image_has_changed() {
+        let history =
+            [(1, "web@sha256:a"), (2, "web@sha256:b"), (3, "web@sha256:b")].map(|(version, image)| {
+                VersionStatus { version, cause: String::new(), image: Some(image.into()) }
+            });
+        let shown = [1, 2, 3].map(|version| other_image(&history, version, 3));
+        assert_eq!(shown, [Some("web@sha256:a".into()), None, None]);
+    }
 }
