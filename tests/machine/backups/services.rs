@@ -27,7 +27,10 @@ fn a_service_is_restored_as_of_a_time_as_a_copy_and_after_the_loss_of_its_machin
     operator.wait_for("proactl doctor", &["[no-backup-target]", "shop_data"]);
     operator.expect_error("proactl backup run", "no backup target");
     operator.expect_error("proactl backup target set nowhere:/srv/backups", "unknown machine");
-    operator.run("proactl backup target set $M1:/srv/backups --keep-last 3 --keep-hourly 0");
+    operator.expect(
+        "proactl backup target set $M1:/srv/backups --keep-last 3 --keep-hourly 0",
+        "Checking the target",
+    );
     assert!(!operator.run("fleetctl up; proactl doctor || :").contains("only one copy"));
 
     let write = |row: &str| {

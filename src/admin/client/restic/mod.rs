@@ -78,7 +78,9 @@ pub async fn resolve(cluster: &Cluster, mut target: Target) -> Result<Target> {
 /// The target does not work. The previous one then stays.
 pub async fn set(cluster: &Cluster, setup: Setup) -> Result {
     let is_machine = matches!(setup.target, Some(Target { location: Location::Machine { .. }, .. }));
+    eprintln!("Checking the target and preparing its repository.");
     call::<Vec<String>>(cluster.any(), &Request::Set(setup)).await?.iter().for_each(say);
+    eprintln!("Backing up the store.");
     back_up_cluster(cluster).await.about("the target is set, but the first backup has failed")?;
     let settings = overview(cluster).await?.settings.ok_or(NO_TARGET)?;
     say(format!(
