@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_admin_client::observe::gather;
 use proa_admin_model::restic::time::{parse_absolute, parse_duration_s};
 use proa_base::{text::printable, utc};
 use proa_fleet_model::journal::{Entry, MAX_LINES};
-use proa_fleet_model::service::{name::Name, observation::Health, records::Phase, status::ServiceStatus};
+use proa_fleet_model::service::status::{ReplicaStatus, ServiceStatus};
+use proa_fleet_model::service::{name::Name, observation::Health, records::Phase};
 use proa_fleet_model::unit_name::UnitName;
 use tokio::{sync::mpsc, task::JoinHandle};
 
@@ -205,6 +207,10 @@ async fn read_entries<F: Future<Output = bool>>(
     Ok(())
 }
 
+async fn forward(body: Incoming, sender: mpsc::Sender<Entry>) -> Result<(), hyper::Error> {
+    read_entries(body, |entry| async { sender.send(entry).await.is_ok() }).await
+}
+
 impl Reader<'_> {
     async fn services(&self) -> Result<Vec<ServiceStatus>, Error> {
         let names =
@@ -293,7 +299,10 @@ impl Reader<'_> {
             }
             Ok::<_, Error>(entries)
         };
-        let (machines, mut all, mut is_complete) = (self.remote.machines().await?, Vec::new(), true);
+        let down = BTreeSet::from_iter(services.iter().flat_map(ServiceStatus::down_machines));
+        let (mut machines, mut all, mut is_complete) =
+            (self.remote.machines().await?, Vec::new(), down.is_empty());
+        machines.retain(|it| !down.contains(it.id.as_str()));
         for (machine, result) in
             machines.iter().zip(gather(machines.iter().map(|it| read(&it.id)).collect()).await)
         {
@@ -309,13 +318,23 @@ impl Reader<'_> {
                 }
             }
         }
-        let down = BTreeSet::from_iter(services.iter().flat_map(ServiceStatus::down_machines));
-        for id in down.into_iter().filter(|id| machines.iter().all(|it| it.id != *id)) {
+        for id in down {
             eprintln!("WARNING: cannot read the journal of machine {id:.8}, which is down");
-            is_complete = false;
         }
         all.sort_by_key(|it| it.time_unix_us);
         Ok((all, is_complete))
+    }
+
+    /// Starts to follow the journal of a replica, from `position` if some of it was read.
+    async fn open(
+        &self,
+        unit: UnitName,
+        position: Option<u64>,
+    ) -> (UnitName, Result<Incoming, remote::Error>) {
+        let since = position.or(self.since).unwrap_or(0);
+        let path = format!("journal?output=json&follow=1&lines={MAX_LINES}&since-us={since}");
+        let response = self.remote.text(unit.as_str(), &path).await;
+        (unit, response.map(http::Response::into_body))
     }
 
     async fn follow(
@@ -327,52 +346,43 @@ impl Reader<'_> {
     ) -> Result<u8, Error> {
         let ((sender, mut entries), mut streams) =
             (mpsc::channel::<Entry>(256), BTreeMap::<UnitName, JoinHandle<_>>::new());
-        let (mut removed, mut warned) = (Vec::new(), Vec::new());
+        let (mut removed, mut warned) = (Vec::new(), BTreeSet::new());
+        // A request to a machine that has just died hangs. It must delay neither other replicas nor the services.
+        let (mut requests, mut requested) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
             let replicas = Vec::from_iter(services.iter().flat_map(|it| &it.replicas));
             // A removed replica has had one more interval for its last lines.
             removed.iter().filter_map(|unit| streams.remove(unit)).for_each(|stream| stream.abort());
             removed =
                 streams.keys().filter(|unit| replicas.iter().all(|it| it.unit != **unit)).cloned().collect();
-            for unit in replicas
-                .iter()
-                .filter(|it| it.phase >= Phase::Running || it.health != Health::Pending)
-                .map(|it| &it.unit)
+            let has_started =
+                |it: &&ReplicaStatus| it.phase >= Phase::Running || it.health != Health::Pending;
+            for unit in
+                replicas.into_iter().filter(|it| has_started(it) && !it.is_machine_down).map(|it| &it.unit)
             {
-                if streams.get(unit).is_some_and(|it| !it.is_finished()) {
-                    continue;
-                }
-                let since = positions.get(unit).copied().or(self.since).unwrap_or(0);
-                match self
-                    .remote
-                    .text(
-                        unit.as_str(),
-                        &format!("journal?output=json&follow=1&lines={MAX_LINES}&since-us={since}"),
-                    )
-                    .await
-                {
-                    Ok(response) => {
-                        let sender = sender.clone();
-                        let forward = async move {
-                            read_entries(response.into_body(), |entry| async {
-                                sender.send(entry).await.is_ok()
-                            })
-                            .await
-                        };
-                        streams.insert(unit.clone(), tokio::spawn(forward));
-                    }
-                    Err(error) if !warned.contains(unit) => {
-                        eprintln!("WARNING: {unit}: {}; retrying", printable(&error.to_string()));
-                        warned.push(unit.clone());
-                    }
-                    Err(_) => {}
+                if streams.get(unit).is_none_or(JoinHandle::is_finished) && requested.insert(unit.clone()) {
+                    requests.push(self.open(unit.clone(), positions.get(unit).copied()));
                 }
             }
             let receive = async {
-                while let Some(entry) = entries.recv().await {
-                    positions.insert(entry.unit.clone(), entry.time_unix_us + 1);
-                    if self.selects(&entry) {
-                        print(&entry);
+                loop {
+                    tokio::select! {
+                        Some(entry) = entries.recv() => {
+                            positions.insert(entry.unit.clone(), entry.time_unix_us + 1);
+                            if self.selects(&entry) {
+                                print(&entry);
+                            }
+                        }
+                        Some((unit, result)) = requests.next() => {
+                            requested.remove(&unit);
+                            match result {
+                                Ok(body) => drop(streams.insert(unit, tokio::spawn(forward(body, sender.clone())))),
+                                Err(error) if warned.insert(unit.clone()) => {
+                                    eprintln!("WARNING: {unit}: {}; retrying", printable(&error.to_string()));
+                                }
+                                Err(_) => {}
+                            }
+                        }
                     }
                 }
             };

@@ -110,7 +110,12 @@ fn only_a_dead_machine_loses_its_replicas_before_its_lease_expires() {
     cluster.machines[0].ask("fleetctl start /plain.service");
     let plain = "fleetctl list-unit-files --no-legend --fields=unit,target | grep plain | awk '{print $2}'";
     let victim = index_of(&cluster.machines[0].ask(plain));
+    cluster.machines[(victim + 1) % 3].ask("systemd-run --unit=events fleetctl events --since 1h");
+    cluster.machines[(victim + 1) % 3].wait_for("journalctl -u events | grep 'Started app-web@'");
     let survivor = cut_power(&mut cluster, victim);
+    survivor.wait_for("journalctl -u events | grep 'app-web: .*machine .* is down'");
+    survivor.wait_for("journalctl -u events | grep 'Started app-web@4'");
+    survivor.ask("fleetctl events --since 1h --until 0s 2>&1 | grep 'journal of machine .*, which is down'");
     survivor.wait_for("[ $(fleetctl list-machines --no-legend | wc -l) = 3 ]");
     assert_eq!(index_of(&survivor.ask(plain)), victim, "a plain unit waits for the lease");
 
