@@ -30,7 +30,7 @@ pub struct Up {
     /// also build the services that have an image to pull
     #[argh(switch)]
     pub build: bool,
-    /// leave out the dependencies of the named services
+    /// neither deploy nor wait for the dependencies of the named services
     #[argh(switch)]
     pub no_deps: bool,
     /// resolve image tags again, and update the services whose image has changed

@@ -161,8 +161,8 @@ pub async fn up(remote: &Remote, outer: &Selection, args: &Up) -> Result<u8, Vec
         build::Wishes { optional: args.build, pull: args.pull, dry_run: args.dry_run, ..Default::default() };
     build::resolve(remote, &mut loaded, wishes).await.map_err(|error| vec![error])?;
     let Loaded { stack, inactive, .. } = loaded;
-    let Up { dry_run, pull, force_recreate, remove_orphans, new_volumes, .. } = *args;
-    let options = Options { dry_run, pull, force_recreate, remove_orphans, new_volumes, inactive };
+    let Up { dry_run, pull, force_recreate, remove_orphans, new_volumes, no_deps, .. } = *args;
+    let options = Options { dry_run, pull, force_recreate, remove_orphans, new_volumes, no_deps, inactive };
     deploy(remote, &Submission { stack, options }, args).await.map_err(|error| vec![error])
 }
 

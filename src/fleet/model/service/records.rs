@@ -131,6 +131,10 @@ pub struct ServiceRecord {
     /// The obstacle that keeps the planner from its next step.
     #[serde(default, skip_serializing_if = "is_default")]
     pub waiting: Option<Waiting>,
+    /// The dependencies that `fleetctl up --no-deps` left out, each with the version that does not wait for it.
+    /// Earlier releases drop this field, and wait.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skipped_dependencies: BTreeMap<Name, u32>,
     /// Set by `fleetctl down`. The record is deleted after the last replica has stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub removing: bool,

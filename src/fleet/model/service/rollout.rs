@@ -245,7 +245,9 @@ impl<'p, 'a> Rollout<'p, 'a> {
             return false;
         }
         let mut dependencies = self.target().spec.depends_on.iter().filter(|_| !self.has_begun());
-        let unmet = dependencies.find(|(name, condition)| !self.is_met(name, **condition));
+        let is_skipped = |name| self.record.skipped_dependencies.get(name) == Some(&self.record.target);
+        let unmet =
+            dependencies.find(|(name, condition)| !is_skipped(*name) && !self.is_met(name, **condition));
         self.record.waiting = unmet.map(|(name, _)| Waiting::Dependency(name.clone()));
         unmet.is_none()
     }

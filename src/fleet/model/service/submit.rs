@@ -60,6 +60,8 @@ pub struct Options {
     pub remove_orphans: bool,
     /// Starts relative directories empty even if they look like those of a renamed project.
     pub new_volumes: bool,
+    /// Does not wait for dependencies that the submission lacks.
+    pub no_deps: bool,
     /// Services that the file has but its profiles disable. They are not orphans.
     pub inactive: Vec<Name>,
 }
@@ -315,6 +317,12 @@ fn update(
     check_count(name, &version.spec, record.replicas)?;
     record.failure = None;
     record.attempted_secrets.clone_from(&version.secrets);
+    if is_new_version || record.is_deploying() {
+        let number = if is_new_version { record.last_version + 1 } else { record.target };
+        let skipped =
+            version.spec.depends_on.keys().filter(|it| options.no_deps && !stack.services.contains_key(it));
+        record.skipped_dependencies = skipped.map(|it| (it.clone(), number)).collect();
+    }
     let is_changed = is_new_version || old.is_none_or(|old| old.record != record);
     let kept = (!is_new_version || version.cause == Cause::Pull).then_some(record.target);
     let versions: Vec<u32> =
@@ -381,6 +389,7 @@ fn new_record(stack: &Name) -> ServiceRecord {
         attempted_secrets: BTreeMap::new(),
         failure: None,
         waiting: None,
+        skipped_dependencies: BTreeMap::new(),
         removing: false,
         network: Default::default(),
         backup: Default::default(),

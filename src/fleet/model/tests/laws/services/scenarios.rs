@@ -111,6 +111,28 @@ fn a_dependent_waits_for_its_job_and_is_not_updated_if_that_fails() {
 }
 
 #[test]
+fn an_update_without_dependencies_waits_only_for_the_submitted_ones() {
+    let after = |spec: &mut Spec| spec.depends_on = [(named("s-migrate"), Condition::Ready)].into();
+    let web = |image: &str| ("s-web", service(image, 1, after));
+    let job = |image: &str| ("s-migrate", service(image, 1, |spec| spec.job = true));
+    let mut world = Simulation::new(1);
+    world.deploy(&[job("exits"), web("a")]);
+    world.deploy(&[job("crashes")]);
+    let rows = [
+        ("it waits by default", vec![web("b")], false, "1:a"),
+        ("a waiting version continues", vec![web("b")], true, "1:b"),
+        ("a new version", vec![web("c")], true, "1:c"),
+        ("the next one waits again", vec![web("d")], false, "1:c"),
+        ("a submitted dependency", vec![job("crashes"), web("e")], true, "1:c"),
+    ];
+    for (name, services, no_deps, want) in rows {
+        world.submit(&services, Options { no_deps, ..Options::default() }).unwrap();
+        world.settle();
+        assert_eq!(world.healthy(), want, "{name}");
+    }
+}
+
+#[test]
 fn a_database_waits_for_its_machine_until_it_is_unpinned() {
     let mut world = Simulation::new(3);
     world.deploy(&[database("db")]);
