@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::wire::{self, MODE_HEADER};
 use proa_admin_client::{About, Peer, Result, observe};
-use proa_admin_model::{inventory, logs::Query, route::Route};
+use proa_admin_model::{inventory, logs::Query, logs::journal_time, route::Route};
 use proa_base::percent::component;
 use proa_fleet_model::exec::{CONTENT_TYPE, Frame, Start};
 
@@ -30,7 +30,7 @@ pub struct Logs {
     /// number of entries from each machine (default 100, or all with --since)
     #[argh(option, short = 'n', arg_name = "count")]
     lines: Option<u32>,
-    /// earliest time, such as "10 min ago" or "2027-01-31 12:00"
+    /// earliest time, such as 10m or "2027-01-31 12:00"
     #[argh(option, arg_name = "time")]
     since: Option<String>,
     /// only the boot before the current one
@@ -83,6 +83,7 @@ impl Logs {
             )
             .into());
         }
+        let since = since.map(|it| journal_time(&it));
         let lines = lines.or(since.is_none().then_some(DEFAULT_LINES));
         run_on_all(
             &cluster,

@@ -43,6 +43,12 @@ impl Query {
     }
 }
 
+/// Converts an age such as `5m`, which `fleetctl logs` accepts, to journalctl's syntax. Other times stay.
+pub fn journal_time(text: &str) -> String {
+    crate::restic::time::parse_duration_s(text)
+        .map_or_else(|| text.to_owned(), |age_s| format!("{age_s}s ago"))
+}
+
 /// A line of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AuditEntry {
@@ -94,6 +100,15 @@ pub fn syslog(entry: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn an_age_becomes_a_time_in_the_past() {
+        let rows =
+            [("5m", "300s ago"), ("2d", "172800s ago"), ("10 min ago", "10 min ago"), ("12:00", "12:00")];
+        for (text, want) in rows {
+            assert_eq!(super::journal_time(text), want);
+        }
+    }
+
     #[test]
     fn a_message_cannot_forge_a_syslog_line_or_header() {
         let entry = serde_json::json!({
