@@ -160,9 +160,10 @@ impl Import {
             Ok(())
         };
         self.planned.run(cluster, async |channel| channel.transfer(send(channel)).await).await?;
-        self.parts
-            .iter()
-            .for_each(|it| say(format!("Copied {} to {}", it.destination.name, self.planned.target.name)));
+        for part in &self.parts {
+            let verb = if part.origin.is_some() { "Restored" } else { "Copied" };
+            say(format!("{verb} {} to {}", part.destination.name, self.planned.target.name));
+        }
         Ok(())
     }
 }

@@ -251,9 +251,9 @@ pub fn select<'a>(records: &'a Records, name: &str) -> Result<Vec<(&'a String, &
         Vec::from_iter(found.iter().filter(|(_, it)| it.is_current).map(|(_, it)| &it.volume.source));
     found.retain(|(_, it)| it.is_current || !current.contains(&&it.volume.source));
     match found.is_empty() {
-        true => {
-            Err(format!("{name:?} is no volume, service or project with backups; see proactl backup status"))
-        }
+        true => Err(format!(
+            "no backups of {name:?}; expected a volume, a project, or a service as PROJECT-SERVICE; see proactl backup status"
+        )),
         false => Ok(found),
     }
 }
