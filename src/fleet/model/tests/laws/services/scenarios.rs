@@ -112,18 +112,19 @@ fn a_dependent_waits_for_its_job_and_is_not_updated_if_that_fails() {
 
 #[test]
 fn an_update_without_dependencies_waits_only_for_the_submitted_ones() {
-    let after = |spec: &mut Spec| spec.depends_on = [(named("s-migrate"), Condition::Ready)].into();
+    let after = |spec: &mut Spec| spec.depends_on = [(named("s-db"), Condition::Ready)].into();
     let web = |image: &str| ("s-web", service(image, 1, after));
-    let job = |image: &str| ("s-migrate", service(image, 1, |spec| spec.job = true));
-    let mut world = Simulation::new(1);
-    world.deploy(&[job("exits"), web("a")]);
-    world.deploy(&[job("crashes")]);
+    let mut world = Simulation::new(2);
+    world.deploy(&[database("db"), web("a")]);
+    world.reboot(1);
+    world.partition(1);
+    world.settle();
     let rows = [
-        ("it waits by default", vec![web("b")], false, "1:a"),
-        ("a waiting version continues", vec![web("b")], true, "1:b"),
-        ("a new version", vec![web("c")], true, "1:c"),
-        ("the next one waits again", vec![web("d")], false, "1:c"),
-        ("a submitted dependency", vec![job("crashes"), web("e")], true, "1:c"),
+        ("it waits by default", vec![web("b")], false, "2:a"),
+        ("a waiting version continues", vec![web("b")], true, "2:b"),
+        ("a new version", vec![web("c")], true, "2:c"),
+        ("the next one waits again", vec![web("d")], false, "2:c"),
+        ("a submitted dependency", vec![database("db"), web("e")], true, "2:c"),
     ];
     for (name, services, no_deps, want) in rows {
         world.submit(&services, Options { no_deps, ..Options::default() }).unwrap();
