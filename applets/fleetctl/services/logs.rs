@@ -11,8 +11,7 @@ use proa_admin_client::observe::gather;
 use proa_admin_model::restic::time::{parse_absolute, parse_duration_s};
 use proa_base::{text::printable, utc};
 use proa_fleet_model::journal::{Entry, MAX_LINES};
-use proa_fleet_model::service::status::{ReplicaStatus, ServiceStatus};
-use proa_fleet_model::service::{name::Name, observation::Health, records::Phase};
+use proa_fleet_model::service::{name::Name, observation::Health, records::Phase, status::ServiceStatus};
 use proa_fleet_model::unit_name::UnitName;
 use tokio::{sync::mpsc, task::JoinHandle};
 
@@ -355,11 +354,9 @@ impl Reader<'_> {
             removed.iter().filter_map(|unit| streams.remove(unit)).for_each(|stream| stream.abort());
             removed =
                 streams.keys().filter(|unit| replicas.iter().all(|it| it.unit != **unit)).cloned().collect();
-            let has_started =
-                |it: &&ReplicaStatus| it.phase >= Phase::Running || it.health != Health::Pending;
-            for unit in
-                replicas.into_iter().filter(|it| has_started(it) && !it.is_machine_down).map(|it| &it.unit)
-            {
+            let started =
+                replicas.iter().filter(|it| it.phase >= Phase::Running || it.health != Health::Pending);
+            for unit in started.map(|it| &it.unit) {
                 if streams.get(unit).is_none_or(JoinHandle::is_finished) && requested.insert(unit.clone()) {
                     requests.push(self.open(unit.clone(), positions.get(unit).copied()));
                 }
