@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Types the commands of docs/client.md for this checkout's last commit, and cross-compiles the client for arm64 Linux
 # and macOS. The Linux builds deploy the demo. Arguments select among: install arm64 macos
+# Where rustup cannot add the targets, set CROSS_RUST to the prefix of a Rust installation that has them.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . buildroot/cache.sh
@@ -25,7 +26,8 @@ deploy_demo() {
 
 # cross TARGET CARGO [RUSTC-FLAG...]
 cross() {
-    rustup target add "$1"
+    local PATH=${CROSS_RUST:+$CROSS_RUST/bin:}$PATH
+    [ -d "$(rustc --print target-libdir --target "$1")" ] || rustup target add "$1"
     outside "$2" rustc --manifest-path "$root/Cargo.toml" --target-dir "$root/target/client" --target "$1" \
         --locked -p proa --bin proa --no-default-features --profile client -- "${@:3}"
 }
