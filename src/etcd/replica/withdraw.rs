@@ -1,8 +1,9 @@
 //! The raft operations with which a member that has a storage fault leaves the work to others.
 
-use raft::StateRole;
-use raft::eraftpb::Message;
+use raft::eraftpb::{ConfChangeType, EntryType, Message};
+use raft::{GetEntriesContext, StateRole};
 
+use crate::change::decode_conf_change;
 use crate::health::Voter;
 use crate::replica::Replica;
 
@@ -47,10 +48,26 @@ impl Replica {
         }
     }
 
-    /// All voters, by id.
+    /// The member that a committed change removes, until this leader has applied that change.
+    fn committed_removal(&self) -> Option<u64> {
+        let raft = &self.raw.raft;
+        let index = raft.pending_conf_index;
+        if !raft.has_pending_conf() || index > self.committed() {
+            return None;
+        }
+        let entries = raft.raft_log.slice(index, index + 1, None, GetEntriesContext::empty(false)).ok()?;
+        let entry = entries.first().filter(|entry| entry.entry_type == EntryType::EntryConfChange)?;
+        let change = decode_conf_change(&entry.data).ok()?;
+        (change.change_type == ConfChangeType::RemoveNode).then_some(change.node_id)
+    }
+
+    /// All voters, by id, without one whose removal is committed. A leader with a stalled log cannot
+    /// apply that removal, but the others do, and then need a smaller majority.
     pub fn voters(&self) -> Vec<Voter> {
         let (peers, committed) = (self.raw.raft.prs(), self.committed());
-        let voters = peers.iter().filter(|(id, _)| !peers.conf().learners().contains(id));
+        let removed = self.committed_removal();
+        let voters =
+            peers.iter().filter(|(id, _)| !peers.conf().learners().contains(id) && Some(**id) != removed);
         let mut voters: Vec<Voter> = voters
             .map(|(id, progress)| Voter { id: *id, lag: committed.saturating_sub(progress.matched) })
             .collect();

@@ -7,6 +7,7 @@ use super::Planted;
 use super::history::Told;
 use super::plan::{DiskFault, Fault, MS, Plan, SECOND};
 use super::world::World;
+use crate::node::types::MemberChange;
 
 /// A cluster with a leader, busy clients and no faults.
 fn cluster(seed: u64, members: usize, planted: Option<Planted>) -> (World, usize) {
@@ -121,4 +122,19 @@ fn a_full_member_stands_in_when_another_one_fails() {
     world.restart(other).expect("its data is whole");
     run(&mut world, 5 * SECOND);
     assert!(matches!(write(&mut world, leader), Told::Written(Ok(_))), "{}", world.describe());
+}
+
+#[test]
+fn a_leader_hands_over_if_its_stalled_log_keeps_it_from_applying_a_removal() {
+    for (seed, fault) in (1..).zip([DiskFault::LogStalled, DiskFault::Hung]) {
+        let (mut world, leader) = cluster(seed, 4, None);
+        let removed = (leader + 1) % 4;
+        let id = world.machines[removed].identity.expect("a member").member_id;
+        world.liveness.disk_faults.insert((leader, fault), u64::MAX);
+        world.ask(leader, MemberChange::Remove { id });
+        run(&mut world, 6 * SECOND);
+        let case = format!("seed {seed}, {fault:?}: {}", world.describe());
+        assert!(world.machines[removed].process.is_none(), "{case}");
+        assert!(matches!(write(&mut world, (leader + 2) % 4), Told::Written(Ok(_))), "{case}");
+    }
 }
