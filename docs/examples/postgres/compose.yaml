@@ -49,6 +49,14 @@ services:
         retries: 1
     # The primary hands over before it stops. On a standby, Patroni refuses the request.
     pre_stop:
+      # A standby that has just returned cannot confirm commits until Patroni has added it to the quorum.
+      - command:
+          - sh
+          - -c
+          - >-
+            for attempt in $$(seq 10); do
+            curl -s -m 1 http://127.0.0.1:8008/patroni | grep -q '"sync_state": "async"' || break; sleep 1;
+            done
       - command:
           - sh
           - -c
