@@ -33,9 +33,19 @@ fn deploy(database: &mut Postgres) -> Option<usize> {
     None
 }
 
+/// When a machine's replica first began to stop after `since`, and when it was healthy again, in Unix time.
+fn downtime(database: &Postgres, index: usize, since: &str) -> (f64, f64) {
+    let journal = format!("journalctl -o short-unix --since @{since} | grep ' postgres-db@'");
+    let times = "/running pre_stop hook/ && !down { down = $1 } /container is healthy/ && down { print down, $1; exit }";
+    let line = database.wait_for(index, &format!("{journal} | awk '{times}' | grep ."));
+    let (down, up) = line.trim().split_once(' ').unwrap();
+    (down.parse().unwrap(), up.parse().unwrap())
+}
+
 /// Asks for the reboots at the same time, and boots each machine once it is off. A machine releases the lock before
-/// its replica is healthy. If the next one did not wait for that, the service would never get back to three.
+/// its replica is healthy, and the next one must wait for that.
 fn reboot(database: &mut Postgres, indexes: &[usize]) -> Option<usize> {
+    let since = database.run("date +%s");
     for index in indexes {
         database.wait_for(*index, "systemd-run locksmithctl reboot");
     }
@@ -51,8 +61,11 @@ fn reboot(database: &mut Postgres, indexes: &[usize]) -> Option<usize> {
         machines[index].boot(&place.network);
         // locksmithd releases the lock after the boot health check, which needs a slot.
         database.wait_for(index, "systemctl is-active fleetd && locksmithctl unlock $(cat /etc/machine-id)");
-        database.wait_for(index, "fleetctl list-services postgres-db | grep 3/3");
     }
+    // All three are healthy too briefly between two reboots for a poll to see it.
+    let mut downtimes: Vec<_> = indexes.iter().map(|it| downtime(database, *it, since.trim())).collect();
+    downtimes.sort_by(|a, b| a.0.total_cmp(&b.0));
+    assert!(downtimes.windows(2).all(|it| it[0].1 < it[1].0), "two replicas were down: {downtimes:?}");
     None
 }
 
@@ -135,7 +148,7 @@ fn postgresql_pauses_only_briefly_in_every_event() {
     database.run(&script("docs/databases.md", "patronictl list", &[]));
     let pauses = [
         (database.measure("deploy", deploy), 5.0),
-        (database.measure("reboot of each machine in turn", |it| reboot(it, &[0, 1, 2])), 5.0),
+        (database.measure("reboot of each machine in turn", |it| reboot(it, &[0, 1, 2])), 4.0),
         (database.measure("the primary's machine loses power", cut_power), 30.0),
         (database.measure("the primary's machine is cut off", cut_link), 30.0),
         (database.measure("the store has no quorum for 2 minutes", lose_quorum), 5.0),
