@@ -220,7 +220,8 @@ before_reboot() {
 }
 
 after_reboot() {
-    eventually sh -c 'journalctl -o cat -u docker-restart --since "$(date -r /run/proa/registries.conf "+%F %T")" | grep Finished'
+    # The previous boot can have finished this unit within the same second.
+    eventually sh -c 'journalctl -o cat -u docker-restart --since "$(date -r /run/proa/registries.conf "+%F %T.%6N")" | grep Finished'
     equal "$(docker ps -f name=boot- --format '{{.Names}}' | sort | xargs)" 'boot-always boot-always-halted boot-unless-stopped'
     equal "$(cat /home/core/stopped)" boot-owned
 }
