@@ -7,6 +7,7 @@ mod ciphertexts;
 mod cluster;
 mod compose;
 mod degraded;
+mod late_writes;
 mod original;
 mod quadlet;
 mod queued_jobs;

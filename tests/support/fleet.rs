@@ -92,6 +92,12 @@ impl Store {
         format!("http://127.0.0.1:{}", self.client_port)
     }
 
+    /// A handle for clients that reach it through a proxy on this port.
+    #[must_use]
+    pub fn through_proxy(&self, client_port: u16) -> Self {
+        Self { dir: self.dir.clone(), client_port, peer_port: self.peer_port, process: None }
+    }
+
     /// Kills it.
     pub fn down(&mut self) {
         self.process = None;

@@ -8,9 +8,9 @@
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
 use proa_fleet_model::{
-    registry::{Key, LeaseId},
+    registry::{Key, LeaseId, Revision},
     service::records::CatalogKey,
-    txn::{Op, Txn, unchanged},
+    txn::{Op, Txn, fence_writes, unchanged},
     unit_name::UnitName,
 };
 use tokio::{
@@ -38,6 +38,8 @@ struct Locks {
     fence: Fence,
     /// The lease under which each unit's lock was last written.
     attached: BTreeMap<UnitName, LeaseId>,
+    /// The revision of the machine's record on which a failed acquisition depends. It may still be in transit.
+    unfenced: Option<Revision>,
     renewals: u32,
 }
 
@@ -48,8 +50,14 @@ pub async fn run(
     lease: watch::Receiver<Option<LeaseId>>,
     mut schedule: watch::Receiver<Option<Arc<Schedule>>>,
 ) {
-    let mut locks =
-        Locks { fence: Fence::new(&config), store, config, attached: BTreeMap::new(), renewals: 0 };
+    let mut locks = Locks {
+        fence: Fence::new(&config),
+        store,
+        config,
+        attached: BTreeMap::new(),
+        unfenced: None,
+        renewals: 0,
+    };
     let mut is_failing = false;
     loop {
         let (lease, current) = (*lease.borrow(), schedule.borrow_and_update().clone());
@@ -74,7 +82,7 @@ impl Locks {
             schedule.requirements.iter().filter_map(|(unit, it)| Some((unit.clone(), it.lock.clone()?)));
         let mut wanted: BTreeMap<UnitName, String> = scheduled.collect();
         for (unit, lock) in self.fence.armed() {
-            if wanted.get(&unit) != Some(&lock) && !self.release(&unit, &lock, schedule).await? {
+            if wanted.get(&unit) != Some(&lock) && !self.release(&unit, &lock, lease, schedule).await? {
                 wanted.insert(unit, lock);
             }
         }
@@ -115,15 +123,37 @@ impl Locks {
             // An expired deadline records the attempt, so a write with an unknown outcome is released too.
             None => self.fence.extend(unit, lock, 0, Duration::ZERO)?,
         }
-        let guards = vec![unchanged(&key, entry.map(|entry| entry.mod_revision))];
+        let machine = Key::Machine(self.config.machine_id);
+        let announced_at = self.store.get(&machine).await?.map(|record| record.mod_revision);
+        let guards =
+            vec![unchanged(&key, entry.map(|entry| entry.mod_revision)), unchanged(&machine, announced_at)];
         let ops = vec![Op::Put { key: key.to_string(), value: self.holder(unit), lease: Some(lease) }];
-        let is_held = self.store.commit(&Txn { guards, ops }).await?.is_some();
+        let written = self.store.commit(&Txn { guards, ops }).await;
+        let is_held = written.inspect_err(|_| self.unfenced = announced_at)?.is_some();
         self.attached.extend(is_held.then(|| (unit.clone(), lease)));
         Ok(is_held)
     }
 
+    /// Keeps a failed acquisition from taking effect after its lock was released.
+    async fn fence_acquisitions(&mut self, lease: LeaseId) -> Result<(), Failure> {
+        let Some(revision) = self.unfenced else { return Ok(()) };
+        let record = self.store.get(&Key::Machine(self.config.machine_id)).await?;
+        if let Some(record) = record.filter(|record| record.mod_revision == revision) {
+            // If this guard fails, so does the acquisition's.
+            self.store.commit(&fence_writes(record, lease)).await?;
+        }
+        self.unfenced = None;
+        Ok(())
+    }
+
     /// Releases a lock that the schedule no longer asks for. Returns `false` while its unit may still run.
-    async fn release(&mut self, unit: &UnitName, lock: &str, schedule: &Schedule) -> Result<bool, Failure> {
+    async fn release(
+        &mut self,
+        unit: &UnitName,
+        lock: &str,
+        lease: LeaseId,
+        schedule: &Schedule,
+    ) -> Result<bool, Failure> {
         if !schedule.units.contains_key(unit) {
             let file = self.config.units_directory.join(unit.as_str());
             if file.exists() {
@@ -136,6 +166,7 @@ impl Locks {
                 return Ok(false);
             }
         }
+        self.fence_acquisitions(lease).await?;
         let key = Key::from(CatalogKey::Lock(lock.to_owned()));
         if let Some(entry) = self.store.get(&key).await?.filter(|entry| entry.value == self.holder(unit)) {
             let guards = vec![unchanged(&key, Some(entry.mod_revision))];

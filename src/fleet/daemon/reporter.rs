@@ -1,4 +1,7 @@
 //! Tells the registry what changed on this machine, under the machine's lease.
+//!
+//! A write that has timed out can still arrive, even after later ones. Each write therefore depends on the revision
+//! of the machine's record, and that revision is replaced after a failure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,9 +10,10 @@ use std::{
 };
 
 use proa_base::ids::MachineId;
+use proa_etcd_client::Error;
 use proa_fleet_model::{
-    registry::{LeaseId, StateRecord},
-    txn::report_states,
+    registry::{Key, LeaseId, Revision, StateRecord},
+    txn::{fence_writes, report_states},
     unit_name::UnitName,
 };
 use tokio::{sync::watch, time::sleep};
@@ -28,6 +32,8 @@ struct Published {
     states: States,
     /// The units whose last write has failed, and may have been applied nevertheless.
     uncertain: BTreeSet<UnitName>,
+    /// The last known revision of the machine's record.
+    announced_at: Option<Revision>,
 }
 
 /// Publishes `states` until the other side of a channel is gone.
@@ -59,34 +65,52 @@ pub async fn run(
                 published = Published::default();
                 under = current;
             }
-            if publish(&store, machine, id, &now, &mut published).await {
-                break;
+            match publish(&store, machine, id, &now, &mut published).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::debug!("cannot publish unit states: {error}");
+                    sleep(RETRY_PAUSE).await;
+                }
             }
-            sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// Whether everything is published.
+/// Returns `false` if the machine's record has changed meanwhile.
 async fn publish(
     store: &Store,
     machine: MachineId,
     lease: LeaseId,
     now: &States,
     published: &mut Published,
-) -> bool {
+) -> Result<bool, Error> {
     let changes = difference(now, published);
-    for txn in report_states(machine, lease, changes.iter().map(|(name, state)| (name, state.as_ref()))) {
-        // The same puts and deletes again are harmless when the outcome is not known.
-        if let Err(error) = store.commit(&txn).await {
-            tracing::debug!("cannot publish unit states: {error}");
-            published.uncertain.extend(changes.into_keys());
-            return false;
+    if changes.is_empty() {
+        return Ok(true);
+    }
+    if published.announced_at.is_none() || !published.uncertain.is_empty() {
+        let record = store.get(&Key::Machine(machine)).await?;
+        published.announced_at = match record {
+            Some(record) if Some(record.mod_revision) == published.announced_at => {
+                let Some(revision) = store.commit(&fence_writes(record, lease)).await? else {
+                    return Ok(false);
+                };
+                Some(revision)
+            }
+            record => record.map(|it| it.mod_revision),
+        };
+    }
+    published.uncertain.extend(changes.keys().cloned());
+    let changes = changes.iter().map(|(name, state)| (name, state.as_ref()));
+    for txn in report_states(machine, lease, published.announced_at, changes) {
+        if store.commit(&txn).await?.is_none() {
+            return Ok(false);
         }
     }
     published.states.clone_from(now);
     published.uncertain.clear();
-    true
+    Ok(true)
 }
 
 /// What is new, and `None` for what is no more.
@@ -124,8 +148,8 @@ mod tests {
             ("undone after error", "a=active",          "a=active",          "a=failed b=active", "a=active b"),
         ];
         for (name, now, published, failed, want) in cases {
-            let published =
-                Published { states: states(published), uncertain: states(failed).into_keys().collect() };
+            let uncertain = states(failed).into_keys().collect();
+            let published = Published { states: states(published), uncertain, announced_at: None };
             let got: Vec<String> = difference(&states(now), &published)
                 .iter()
                 .map(|(unit, state)| match state {

@@ -7,8 +7,8 @@ use proa_base::ids::MachineId;
 use serde::Serialize;
 
 use crate::registry::{
-    CordonRecord, DesiredState, Key, Launch, LeaderRecord, LeaseId, MachineRecord, MetadataRecord, Revision,
-    StateRecord, UnitRecord,
+    CordonRecord, DesiredState, Entry, Key, Launch, LeaderRecord, LeaseId, MachineRecord, MetadataRecord,
+    Revision, StateRecord, UnitRecord,
 };
 use crate::unit_file::UnitFile;
 use crate::unit_name::UnitName;
@@ -239,10 +239,11 @@ pub fn uncordon(id: MachineId) -> Txn {
 }
 
 /// Publishes what changed on this machine: a state, or `None` for a unit that
-/// is no longer here.
+/// is no longer here. `announced_at` is the revision of the machine's record, which serves as a fencing token.
 pub fn report_states<'a>(
     id: MachineId,
     lease: LeaseId,
+    announced_at: Option<Revision>,
     changes: impl IntoIterator<Item = (&'a UnitName, Option<&'a StateRecord>)>,
 ) -> Vec<Txn> {
     let ops: Vec<Op> = changes
@@ -255,8 +256,17 @@ pub fn report_states<'a>(
             }
         })
         .collect();
-    let batch = |ops: &[Op]| Txn { guards: Vec::new(), ops: ops.to_vec() };
+    let batch =
+        |ops: &[Op]| Txn { guards: vec![unchanged(&Key::Machine(id), announced_at)], ops: ops.to_vec() };
     ops.chunks(MAX_TXN_OPS).map(batch).collect()
+}
+
+/// Rewrites a machine's record unchanged, so that its reports and lock acquisitions that are still in transit fail.
+pub fn fence_writes(record: Entry, lease: LeaseId) -> Txn {
+    Txn {
+        guards: vec![Guard::ModRevision(record.key.clone(), record.mod_revision)],
+        ops: vec![Op::Put { key: record.key, value: record.value, lease: Some(lease) }],
+    }
 }
 
 /// Tries to become the engine. It succeeds when no other one is, and lasts as

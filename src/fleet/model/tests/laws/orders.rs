@@ -124,7 +124,9 @@ impl World {
             };
             report(have, desired.get(&name("a")), "loaded", word, Millis(0), None)
         });
-        for txn in report_states(machine(1), LeaseId(1), [(&name("a"), state.as_ref())]) {
+        for txn in
+            report_states(machine(1), LeaseId(1), self.store.announced_at(1), [(&name("a"), state.as_ref())])
+        {
             assert!(self.store.commit(&txn));
         }
     }

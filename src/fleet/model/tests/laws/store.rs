@@ -102,6 +102,11 @@ impl Store {
         Cluster::from_entries(self.entries.values().cloned())
     }
 
+    /// The revision of a machine's record.
+    pub fn announced_at(&self, number: u128) -> Option<Revision> {
+        self.entries.get(&machine_key(number)).map(|it| it.mod_revision)
+    }
+
     /// What the next read is of.
     pub fn revision(&self) -> Revision {
         Revision(self.revision)

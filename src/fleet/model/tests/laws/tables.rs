@@ -250,7 +250,7 @@ fn the_api_tells_what_the_registry_holds() {
         problem: Some("systemd reports the load state bad-setting".to_owned()),
     };
     let unit_name = name("a");
-    for txn in report_states(machine(1), LeaseId(1), [(&unit_name, Some(&state))]) {
+    for txn in report_states(machine(1), LeaseId(1), store.announced_at(1), [(&unit_name, Some(&state))]) {
         assert!(store.commit(&txn));
     }
     let unit = api::unit(&store.cluster, &unit_name).unwrap();
