@@ -104,7 +104,9 @@ impl Fence {
             ["Restart=always", "DefaultDependencies=no", "OOMScoreAdjust=-900", "CPUWeight=1000"];
         arguments.extend(properties.into_iter().flat_map(|property| ["--property", property]));
         arguments.extend(["/bin/sh", &script, &units, self.scope]);
-        let is_started = self.succeeds("systemd-run", &arguments).await?;
+        // systemd can keep the stopped unit loaded, and then refuses to create it again.
+        let is_started = self.succeeds("systemd-run", &arguments).await?
+            || self.succeeds("systemctl", &["start", UNIT]).await?;
         is_started.then_some(()).ok_or_else(|| io::Error::other(format!("cannot start {UNIT}")))
     }
 
