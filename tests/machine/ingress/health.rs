@@ -52,7 +52,13 @@ fn wait_for_finding(machine: &Machine, finding: &str) {
 
 fn wait_for_successor(cluster: &Cluster, old: usize) {
     wait_for("the next holder", || (holder(cluster) != old).then_some(()));
-    wait_for_pages(ADDRESSES);
+    // A request can still reach the old holder, which never responds. Its timeout is no part of the recovery.
+    let get = |address: &str| {
+        let stream = traffic::connect(address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        traffic::get_on(stream)
+    };
+    ADDRESSES.iter().for_each(|address| drop(wait_for(address, || get(address).ok())));
 }
 
 /// Injects a fault, and measures the time until `recover` returns.
