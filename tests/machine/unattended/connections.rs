@@ -58,7 +58,7 @@ fn client(all_open: &Barrier) -> io::Result<()> {
 #[ignore = "long: make prove"]
 fn a_machine_with_512_mib_tracks_30_000_open_connections() {
     let Some(site) = Site::start("--size 1") else { return };
-    let (operator, _machine) = (&site.operator, site.boot_cloud_image(1));
+    let (operator, _machine) = (&site.operator, site.boot_cloud_image_directly(1));
     run("echo 10000 60000 >/proc/sys/net/ipv4/ip_local_port_range");
     operator.wait_for("fleetctl list-machines --no-legend 2>/dev/null", &["10.99.0.1"]);
     operator.write("compose.yaml", COMPOSE);

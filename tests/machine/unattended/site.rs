@@ -105,17 +105,38 @@ impl Site {
 
     /// Starts a machine with the disk `NUMBER.disk`. `HOME` in QEMU's `arguments` is the operator's directory.
     pub fn power_on(&self, number: usize, format: &str, arguments: &str) -> Machine {
+        self.power_on_with(number, format, arguments, &[])
+    }
+
+    /// The same with further arguments for QEMU, which may contain spaces.
+    fn power_on_with(&self, number: usize, format: &str, arguments: &str, verbatim: &[&str]) -> Machine {
         let arguments = format!(
             "-drive file=HOME/{number}.disk,format={format},if=virtio,{DRIVE_OPTIONS} \
              -netdev tap,id=lan,ifname=tap{number},script=no,downscript=no \
              -device virtio-net-pci,netdev=lan,mac=bc:24:11:00:00:0{number} {arguments}"
         )
         .replace("HOME", self.operator.home.to_str().unwrap());
-        Machine::with(self.accel, &[], Path::new(""), &[], &arguments.split_whitespace().collect::<Vec<_>>())
+        let arguments = Vec::from_iter(arguments.split_whitespace().chain(verbatim.iter().copied()));
+        Machine::with(self.accel, &[], Path::new(""), &[], &arguments)
     }
 
     /// Starts a machine from the qcow2 image, with a cloud-init drive as Proxmox makes it.
     pub fn boot_cloud_image(&self, number: usize) -> Machine {
+        self.boot_cloud_image_with(number, &[])
+    }
+
+    /// The same without the boot loader. Only then does an emulated CPU have CMPXCHG16B, which HAProxy requires.
+    pub fn boot_cloud_image_directly(&self, number: usize) -> Machine {
+        let [kernel, initrd] = ["vmlinuz", "initrd"].map(|name| image_dir().join(name).display().to_string());
+        let parameters = format!("console=ttyS0 net.ifnames=0 {}", self.accel.kernel_parameters());
+        let cpu = self.accel.direct_boot_cpu();
+        self.boot_cloud_image_with(
+            number,
+            &["-cpu", cpu, "-kernel", &kernel, "-initrd", &initrd, "-append", &parameters],
+        )
+    }
+
+    fn boot_cloud_image_with(&self, number: usize, verbatim: &[&str]) -> Machine {
         self.operator.write("meta-data", &format!("instance-id: {number:040}\n"));
         self.operator
             .write("network-config", &include_str!("network-config").replace('#', &number.to_string()));
@@ -123,7 +144,7 @@ impl Site {
             "cp media/proa.qcow2 {number}.disk; : >vendor-data
              xorriso -as mkisofs -quiet -R -V cidata -o {number}.iso prod/user-data meta-data network-config vendor-data"
         ));
-        self.power_on(number, "qcow2", &CDROM.replace("FILE", &format!("HOME/{number}.iso")))
+        self.power_on_with(number, "qcow2", &CDROM.replace("FILE", &format!("HOME/{number}.iso")), verbatim)
     }
 
     /// Prints the end of the journals of the first `machines` machines.
