@@ -53,9 +53,13 @@ fn a_hetzner_server_lets_the_operator_in_while_it_waits_for_its_private_network(
     );
     machine.wait_for("journalctl -u provision | grep 'waiting: no interface has the private address'");
     machine.ask("ip link add eth1 type veth peer name far; ip link set far up; ip link set eth1 up");
-    // Like a DHCP client, this restores the address after each restart of the network.
-    machine.wait_for("ip addr replace 10.0.0.11/24 dev eth1; fleetctl list-machines | grep 10.0.0.11");
-    machine.ask("etcdctl member list | grep '10.0.0.11:2380, https://10.0.0.11:2379'");
+    // Each restart of the network removes the address. The DHCP client's script restores it, and restarts the
+    // daemons that have started without it.
+    machine.wait_for(
+        "interface=eth1 ip=10.0.0.11 mask=24 /usr/lib/proa/dhcp bound
+         fleetctl list-machines | grep 10.0.0.11 &&
+         etcdctl member list | grep '10.0.0.11:2380, https://10.0.0.11:2379'",
+    );
     machine.ask("grep -x COREOS_PRIVATE_IPV4=10.0.0.11 /etc/environment");
     machine.ask("! ls /home/core/.ssh/authorized_keys.d/* && ! systemctl cat proad | grep KEY_FILE");
     wait_for_access(&operator);
