@@ -127,7 +127,8 @@ impl Site {
 
     /// The same without the boot loader. Only then does an emulated CPU have CMPXCHG16B, which HAProxy requires.
     pub fn boot_cloud_image_directly(&self, number: usize) -> Machine {
-        let [kernel, initrd] = ["vmlinuz", "initrd"].map(|name| image_dir().join(name).display().to_string());
+        let image = Image::open(&image_dir()).unwrap();
+        let [kernel, initrd] = [image.kernel(), image.initrd()].map(|path| path.display().to_string());
         let parameters = format!("console=ttyS0 net.ifnames=0 {}", self.accel.kernel_parameters());
         let cpu = self.accel.direct_boot_cpu();
         self.boot_cloud_image_with(
