@@ -7,6 +7,7 @@ use std::{
     fs::{self, File},
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{TcpListener, TcpStream},
+    ops::Range,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Arc, Mutex},
@@ -405,10 +406,15 @@ impl Machine {
 
     /// The first bytes of slot B.
     pub fn slot_b(&self, bytes: usize) -> Vec<u8> {
+        self.slot_b_range(0..bytes)
+    }
+
+    /// The bytes of slot B in `range`.
+    pub fn slot_b_range(&self, range: Range<usize>) -> Vec<u8> {
         let mut disk = File::open(&self.disk).unwrap();
         use std::io::Seek as _;
-        disk.seek(std::io::SeekFrom::Start(MIB + self.slot_bytes)).unwrap();
-        let mut data = vec![0; bytes];
+        disk.seek(std::io::SeekFrom::Start(MIB + self.slot_bytes + range.start as u64)).unwrap();
+        let mut data = vec![0; range.len()];
         disk.read_exact(&mut data).unwrap();
         data
     }

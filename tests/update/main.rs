@@ -9,6 +9,7 @@ mod bad_moves;
 mod bus;
 mod condemned;
 mod kill;
+mod memory;
 mod mirrors;
 mod omaha;
 mod proxies;
