@@ -52,11 +52,15 @@ const CIPHERTEXT_AGE: Duration = Duration::from_secs(25 * 60);
 /// A command may fail during a fault, but must not hang.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// The store's client writes this many consecutive numbers under one prefix.
+const BATCH: u64 = 500;
+/// Besides the first batch, this many of the newest stay in the store.
+const BATCHES_KEPT: u64 = 4;
 
 /// A client that writes consecutive numbers, and records those that were acknowledged.
 struct Writer {
     name: &'static str,
-    /// Writes `$N` through the machine at `$AT`.
+    /// Writes `$N`, which belongs to `$BATCH`, through the machine at `$AT`.
     write: &'static str,
     /// Prints all stored numbers, one per line.
     read: &'static str,
@@ -66,7 +70,8 @@ struct Writer {
 impl Writer {
     fn run(&self, operator: &Operator, is_done: &AtomicBool) {
         for number in (0_u64..).take_while(|_| !is_done.load(Relaxed)) {
-            if operator.attempt(&format!("N={number} AT=10.99.0.{}; {}", number % 3 + 1, self.write)).0 {
+            let variables = format!("N={number} BATCH={} AT=10.99.0.{}", number / BATCH, number % 3 + 1);
+            if operator.attempt(&format!("{variables}; {}", self.write)).0 {
                 self.acknowledged.lock().unwrap().insert(number);
             }
             sleep(WRITE_INTERVAL);
@@ -82,6 +87,24 @@ impl Writer {
         assert!(lost.is_empty(), "{} has lost {lost:?}", self.name);
         acknowledged.len()
     }
+}
+
+/// Deletes the oldest batch of verified keys other than the first, once it is no longer among the newest.
+/// With constant data, memory that keeps growing is a leak. Returns the number of acknowledged writes deleted.
+fn delete_old_batch(writer: &Writer, operator: &Operator) -> usize {
+    let mut acknowledged = writer.acknowledged.lock().unwrap();
+    let (Some(oldest), Some(newest)) = (acknowledged.range(BATCH..).next(), acknowledged.last()) else {
+        return 0;
+    };
+    let (batch, before) = (oldest / BATCH, acknowledged.len());
+    if batch + BATCHES_KEPT > newest / BATCH {
+        return 0;
+    }
+    acknowledged.retain(|number| number / BATCH != batch);
+    let deleted = before - acknowledged.len();
+    drop(acknowledged);
+    operator.wait_for(&format!("etcdctl del --prefix /soak/{batch}/ && echo deleted"), &["deleted"]);
+    deleted
 }
 
 /// Runs a round's command. If it hangs, SIGKILL keeps it from cleaning up, so that its state can be shown.
@@ -190,13 +213,13 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
         ),
         writer(
             "the store",
-            "timeout 2 etcdctl put /soak/$N $N",
+            "timeout 2 etcdctl put /soak/$BATCH/$N $N",
             "etcdctl --endpoints 10.99.0.2:2379 get --prefix --print-value-only /soak/",
         ),
     ];
     let (is_done, start, mut samples) =
         (AtomicBool::new(false), Instant::now(), BTreeMap::<_, Vec<_>>::new());
-    let mut ciphertexts = BTreeMap::new();
+    let (mut ciphertexts, mut deleted) = (BTreeMap::new(), 0);
     scope(|threads| {
         let _stop = Enough(&is_done);
         for writer in &writers {
@@ -215,14 +238,15 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
             for writer in &writers {
                 writer.verify(operator);
             }
+            deleted += delete_old_batch(&writers[1], operator);
             for (what, value) in sample(&machines[0], count_keys(&machines[1], &mut ciphertexts)) {
                 samples.entry(what).or_default().push(value);
             }
         }
     });
-    for writer in &writers {
-        let count = writer.verify(operator);
-        println!("{} has all {count} acknowledged writes", writer.name);
+    for (writer, deleted) in writers.iter().zip([0, deleted]) {
+        let count = writer.verify(operator) + deleted;
+        println!("{} has lost none of {count} acknowledged writes", writer.name);
         assert!(count as u64 > minutes * 30, "most writes have failed");
     }
     operator.run("proactl backup run; proactl backup check");
