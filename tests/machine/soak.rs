@@ -90,7 +90,7 @@ impl Writer {
 }
 
 /// Deletes the oldest batch of verified keys other than the first, once it is no longer among the newest.
-/// With constant data, memory that keeps growing is a leak. Returns the number of acknowledged writes deleted.
+/// That bounds the number of keys, but not the history. Returns the number of acknowledged writes deleted.
 fn delete_old_batch(writer: &Writer, operator: &Operator) -> usize {
     let mut acknowledged = writer.acknowledged.lock().unwrap();
     let (Some(oldest), Some(newest)) = (acknowledged.range(BATCH..).next(), acknowledged.last()) else {
