@@ -29,15 +29,24 @@ const PREVIEW: &str = "services:
 ";
 /// `$N` is the round's number, and `$TO` a machine.
 const COMMANDS: [&str; 9] = [
-    "sed -i s/WEB=[0-9]*/WEB=$N/ compose.override.yaml; fleetctl up",
-    "sed -i s/APP=[0-9]*/APP=$N/ compose.override.yaml; fleetctl up",
+    DEPLOY_WEB,
+    DEPLOY_APP,
     "fleetctl rollback notes-web",
     "fleetctl scale notes-web=$((N % 5 + 1))",
     "fleetctl run --rm web true",
     "fleetctl up -p preview$N preview.yaml; fleetctl down preview$N",
     "fleetctl drain $TO",
     "proactl backup run",
-    "proactl volume move -y notes-app --to $TO; proactl trash purge -y --all",
+    MOVE_VOLUME,
+];
+const DEPLOY_WEB: &str = "sed -i s/WEB=[0-9]*/WEB=$N/ compose.override.yaml; fleetctl up";
+const DEPLOY_APP: &str = "sed -i s/APP=[0-9]*/APP=$N/ compose.override.yaml; fleetctl up";
+const MOVE_VOLUME: &str = "proactl volume move -y notes-app --to $TO; proactl trash purge -y --all";
+/// Each bounded history: the prefix of its keys, their maximum number, and a command that adds one.
+const HISTORIES: [(&str, usize, &str); 3] = [
+    ("/proa/fleet/versions/notes-web/", 10, DEPLOY_WEB),
+    ("/proa/fleet/versions/notes-app/", 10, DEPLOY_APP),
+    ("/proa/fleet/volume-work/", 20, MOVE_VOLUME),
 ];
 /// Undoes what a command has left behind, or what a fault kept it from finishing.
 const SETTLE: &str = "fleetctl uncordon 00000001 00000002 00000003
@@ -45,7 +54,7 @@ const SETTLE: &str = "fleetctl uncordon 00000001 00000002 00000003
     fleetctl up --timeout 30s; curl -fsS -m 5 -d probe http://10.99.0.1:8000/; echo ' settled'";
 const DAEMONS: [&str; 5] = ["etcd", "fleetd", "netd", "proad", "locksmithd"];
 const FAULT: Duration = Duration::from_secs(15);
-/// Histories and caches fill up for 20 minutes. A shorter run cannot tell that from a leak.
+/// Caches fill up for 20 minutes. A shorter run cannot tell that from a leak.
 const GROWTH_MINUTES: u64 = 60;
 /// An unused ciphertext is deleted within 20 minutes. How many are younger depends only on the recent commands.
 const CIPHERTEXT_AGE: Duration = Duration::from_secs(25 * 60);
@@ -117,6 +126,18 @@ fn run_command(operator: &Operator, script: &str) {
     let show =
         "fleetctl list-services --replicas; fleetctl list-units; fleetctl events --since 6m --until 0s";
     assert!(start.elapsed() < COMMAND_TIMEOUT, "{script} hangs:\n{text}\n{}", operator.attempt(show).1);
+}
+
+/// Fills the bounded histories. The random commands can take most of an hour for that, which looks like a leak.
+fn fill_histories(operator: &Operator) {
+    for (prefix, limit, command) in HISTORIES {
+        // One more than the limit, because the first move may find the volume in place.
+        for round in 0..=limit {
+            operator.run(&format!("N={} TO=0000000{}; {command}", 1_000_000 + round, round % 3 + 1));
+        }
+        let count = format!("etcdctl get --prefix --keys-only {prefix} | grep -c '/[0-9][0-9]*$'");
+        operator.wait_for(&format!("echo \"has $({count}) keys\""), &[&format!("has {limit} keys")]);
+    }
 }
 
 fn inject_fault(machines: &mut [Machine], place: &Place, random: &mut Rng) {
@@ -200,6 +221,9 @@ fn no_write_is_lost_and_no_daemon_keeps_growing() {
     operator.write("preview.yaml", PREVIEW);
     operator.write(".env", "IMAGE=notes\n");
     operator.run("proactl backup target set $M1:/srv/backups --keep-last 3; fleetctl up");
+    if minutes >= GROWTH_MINUTES {
+        fill_histories(operator);
+    }
     let identify = format!("systemctl show --value --property MainPID {}", DAEMONS.join(" "));
     let processes = machines[0].ask(&identify);
 
