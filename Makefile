@@ -2,10 +2,12 @@
 #
 #   make run               boot a cluster of three virtual machines and deploy a demo application
 #   make run UNIT=compose.yaml  the same with your own Compose file or unit file
-#   make quick             run the lints and the tests of the areas that you changed
+#   make one T=NAME        compile and run one test; NAME is its function, or CRATE::MODULE::FUNCTION
+#   make quick             run the lints and the tests of the areas that you changed (AREAS="fleet admin" selects them)
 #   make test              run everything that CI runs (ONLY=TEXT selects tests by name)
-#   make prove             run the long tests, or continue an interrupted run (STAGES="a b" selects stages)
-#   make bench             benchmark against Debian's etcd; use an idle machine
+#   make prove             run the long tests, or continue an interrupted run (STAGES="a b", ONLY=TEXT; DRY_RUN=1 builds, and lists the tests)
+#   make nightly           run the randomized tests for longer and with a new seed (STAGES="a b")
+#   make bench             run all benchmarks, or those in STAGES="a b"; use an idle machine
 #   make bench-store       benchmark only the store (BENCH="--keys 1000 --only put" selects rows)
 #   make bench-fleet       benchmark the scheduler and API with simulated machines (BENCH="--machines 1000")
 #   make bench-services    time the start and rolling update of 30 replicas (REPLICAS=N, NOMAD=binary)
@@ -19,7 +21,6 @@
 #   make package           build build/proa.deb, build/proa.tar.zst and their checksums
 #   make units UNITS=DIR   run the unit files in DIR, with placeholder container images
 #   make stacks STACKS=DIR compare the Compose projects in DIR with docker-compose, and deploy them
-#   make updates           test good and bad updates, and power failures, in virtual machines
 #   make soak              run an hour of random deployments, backups and faults (MINUTES=N, SEED=N)
 #   make operations        test all of proactl's tasks on virtual machines
 #   make provisioning      test the installation media, disk controllers and user data in virtual machines
@@ -38,16 +39,22 @@ SHELL := /bin/bash
 # The tests run tools from there, which Debian puts only into root's PATH.
 export PATH := $(PATH):/usr/sbin:/sbin
 
+# The shipped programs, whose image is in build, and those of `make run` and the tests, whose image is in build/quick.
 release := target/x86_64-unknown-linux-gnu/release
+quick := target/x86_64-unknown-linux-gnu/quick
+as_shipped := PROA_BIN=$(abspath $(release)/proa) PROA_RELEASE=$(abspath $(release)/proa-release) PROA_IMAGE_DIR=build
+as_quick := PROA_BIN=$(abspath $(quick)/proa) PROA_RELEASE=$(abspath $(quick)/proa-release) PROA_IMAGE_DIR=build/quick
 # RocksDB and jemalloc are compiled once and found by every profile.
 with_libraries = ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR="$$(buildroot/rocksdb.sh)" JEMALLOC_OVERRIDE="$$(buildroot/jemalloc.sh)"
 cargo = $(with_libraries) cargo
 # Tests always name the whole workspace: a part of it enables other features of its dependencies,
 # which are then built again.
 cargo_test = $(cargo) test --workspace --locked --no-fail-fast
-release_test = PROA_BIN=$(abspath $(release)/proa) $(cargo_test)
+quick_test = $(as_quick) $(cargo_test)
 # An emulated machine needs a CPU of its own.
-machine_test = $(release_test) --test machine -- --nocapture --test-threads=1
+one_at_a_time := --test machine -- --nocapture --test-threads=1
+machine_test = $(as_quick) $(cargo_test) $(one_at_a_time)
+shipped_machine_test = $(as_shipped) $(cargo_test) $(one_at_a_time)
 # buildroot/commit.rs would find the same value, but cause a link of several minutes in every new clone.
 sources := $(shell grep '^[.A-Za-z]' buildroot/sources.txt)
 commit := $(or $(shell git log -1 --abbrev=12 --format=%h -- $(sources) 2>/dev/null),unknown)
@@ -56,7 +63,7 @@ export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build test-programs image media package package-check release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks updates soak operations provisioning screenshots quick test prove bench bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-network load profile clean
+.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build quick-programs test-programs image quick-image media quick-media package package-check release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks soak operations provisioning screenshots one quick test prove nightly planned-benchmarks bench bench-etcd bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -85,17 +92,27 @@ demo-images: tools
 
 slow: setup rocksdb jemalloc
 
-differential clients units stacks updates soak operations provisioning screenshots bench bench-store bench-services bench-volumes bench-backups bench-builds bench-network profile: setup
+differential clients units stacks soak operations provisioning screenshots bench bench-store bench-services bench-volumes bench-backups bench-builds bench-network profile: setup
 
 build: rocksdb jemalloc
-	@$(with_libraries) buildroot/progress.sh programs \
+	@$(with_libraries) buildroot/progress.sh release \
 		cargo build --release --locked -p proa -p proa-qemu -p proa-release
+
+quick-programs: rocksdb jemalloc
+	@$(with_libraries) buildroot/progress.sh programs \
+		cargo build --profile quick --locked -p proa -p proa-qemu -p proa-release
 
 image: build debian demo-images
 	@buildroot/image.sh $(release)/proa
 
+quick-image: quick-programs debian demo-images
+	@$(as_quick) buildroot/quick-image.sh $(quick)/proa
+
 media: image
 	@buildroot/media.sh
+
+quick-media: quick-image
+	@$(as_quick) buildroot/media.sh build/quick
 
 package: image
 	@buildroot/package.sh $(release)
@@ -122,12 +139,12 @@ audit:
 delta: image
 	@buildroot/payload-sizes.sh $(OLD)
 
-# The parts run side by side, for the programs end with minutes on a single core.
+# The parts run side by side, so that downloads overlap with compiling.
 run: tools
 	@buildroot/progress.sh
-	@PROA_PACKAGES=$${PROA_PACKAGES:-last} $(MAKE) --no-print-directory -j4 image
+	@PROA_PACKAGES=$${PROA_PACKAGES:-last} $(MAKE) --no-print-directory -j4 quick-image
 	@echo "== booting the cluster"
-	@exec $(release)/proa-qemu cluster --image build --machines 3 $(if $(UNIT),--unit "$(UNIT)")
+	@exec $(quick)/proa-qemu cluster --image build/quick --machines 3 $(if $(UNIT),--unit "$(UNIT)")
 
 check: slow
 	cargo fmt --all --check
@@ -147,17 +164,21 @@ crates: slow
 area-%: slow
 	$(cargo_test) --test $* -- --test-threads=3
 
+one: slow
+	@$(if $(T),,echo 'usage: make one T=NAME' >&2; exit 2)
+	@$(with_libraries) tests/suite.sh tests/run.sh one "$$T"
+
 quick: slow
 	@$(with_libraries) tests/suite.sh tests/quick.sh $(AREAS)
 
 # The same random stream for Debian's etcd and for ours.
-differential: build
-	PROA_FUZZ_SECONDS=120 $(release_test) --test store -- --nocapture differential::
+differential: quick-programs
+	PROA_FUZZ_SECONDS=120 $(quick_test) --test store -- --nocapture differential::
 
 # Clients of etcd as their users get them.
-clients: build
+clients: quick-programs
 	@echo "== running clients of etcd"
-	PROA_CONFIG_DIR=/nonexistent PROA_BIN=$(abspath $(release)/proa) tests/clients/run.sh proa
+	PROA_CONFIG_DIR=/nonexistent PROA_BIN=$(abspath $(quick)/proa) tests/clients/run.sh proa
 
 # A cluster on one thread, in virtual time: one seed after another for 90 seconds.
 simulation: slow
@@ -168,40 +189,36 @@ cluster:
 	@$(MAKE) --no-print-directory test ONLY=machine::
 
 # Unit files as people wrote them for CoreOS: those in UNITS, else those of tests/units.
-units: image
+units: quick-image
 	UNITS="$(UNITS)" $(machine_test) --ignored unit_files::
 
 # Compose projects, one per subdirectory of STACKS (default: tests/stacks). ONLY=a,b selects some.
-stacks: image
-	PROA_STACKS="$(STACKS)" PROA_ONLY="$(ONLY)" $(release_test) --test fleet -- --nocapture --ignored compose::
+stacks: quick-image
+	PROA_STACKS="$(STACKS)" PROA_ONLY="$(ONLY)" $(quick_test) --test fleet -- --nocapture --ignored compose::
 	PROA_STACKS="$(STACKS)" PROA_ONLY="$(ONLY)" $(machine_test) --ignored stacks::
 
-# Updates of one machine and of three, good and bad ones, and with power cuts.
-updates: image
-	$(machine_test) --include-ignored update_machines:: update_cluster:: update_power::
-
 soak: image
-	PROA_SOAK_MINUTES=$(or $(MINUTES),60) PROA_SEED=$(or $(SEED),$$RANDOM) $(machine_test) --ignored soak::
+	PROA_SOAK_MINUTES=$(or $(MINUTES),60) PROA_SEED=$(or $(SEED),$$RANDOM) $(shipped_machine_test) --ignored soak::no_daemon_keeps_growing
 
-operations: image
+operations: quick-image
 	$(machine_test) --ignored operations::
 
-provisioning: media
+provisioning: quick-media
 	$(machine_test) --ignored unattended:: kernel:: provisioning:: system::
 
-screenshots: image
+screenshots: quick-image
 	PROA_SCREENSHOTS=$(abspath docs/images) $(machine_test) operations::dashboard::
 
-# The release build has priority, so that its final link runs while this still has work for the other cores.
+# The image has priority, because parts of its build leave cores idle.
 test-programs: slow
 	@mkdir -p target
-	$(with_libraries) nice -n 19 cargo build --workspace --locked --tests --bin test-runner \
+	@$(with_libraries) nice -n 19 cargo build --workspace --locked --tests --bin test-runner \
 		--message-format=json-render-diagnostics >target/tests.json
 
 # Builds everything once, then runs the queue of tests/plan.txt.
-test prove: setup
-	@$(MAKE) --no-print-directory -j4 media test-programs
-	@trap 'buildroot/cargo-cache.sh save' EXIT; $(with_libraries) tests/suite.sh tests/run.sh $@
+test prove nightly planned-benchmarks: setup
+	@$(MAKE) --no-print-directory -j4 quick-media test-programs
+	@trap 'buildroot/cargo-cache.sh save' EXIT; $(with_libraries) tests/suite.sh tests/run.sh $(@:planned-benchmarks=bench)
 
 # The programs that put a load on the store, and the real etcd as they are told of it. They
 # unwind, so that a failure ends their servers and removes the data.
@@ -220,22 +237,25 @@ bench-fleet: build
 
 # On one machine in namespaces, beside podman alone and optionally Nomad.
 bench-services: image
-	PROA_REPLICAS=$(or $(REPLICAS),30) PROA_NOMAD="$(abspath $(NOMAD))" $(machine_test) --ignored services_benchmark::
+	PROA_REPLICAS=$(or $(REPLICAS),30) PROA_NOMAD="$(abspath $(NOMAD))" $(shipped_machine_test) --ignored services_benchmark::
 
 bench-volumes: image
-	$(machine_test) --ignored volumes::load::benchmark
+	$(shipped_machine_test) --ignored volumes::load::benchmark
 
 bench-backups: image
-	$(machine_test) --ignored backups::benchmark
+	$(shipped_machine_test) --ignored backups::benchmark
 
 bench-builds: image
-	$(machine_test) --ignored delivery::benchmark
+	$(shipped_machine_test) --ignored delivery::benchmark
 
 bench-network: image
-	PROA_PROXIES="$(abspath $(PROXIES))" $(machine_test) --ignored service_network::scale:: ingress::benchmark::
+	PROA_PROXIES="$(abspath $(PROXIES))" $(shipped_machine_test) --ignored service_network::scale:: ingress::benchmark::
+
+bench: planned-benchmarks
+	@$(if $(STAGES)$(ONLY)$(DRY_RUN),,$(MAKE) bench-etcd)
 
 # For the last two cargo replaces the release by programs that can unwind, which no user runs.
-bench: image
+bench-etcd: image
 	$(MAKE) bench-store
 	peers=$(peers); $(release)/bench-pauses $$peers
 	cp $(release)/proa target/measured

@@ -1,4 +1,4 @@
-//! Makes the released binary smaller at its last link.
+//! Makes the image's binary smaller at its last link.
 
 #[path = "buildroot/commit.rs"]
 mod commit;
@@ -15,8 +15,7 @@ fn main() {
     commit::main();
     println!("cargo:rerun-if-changed=build.rs");
     // These flags need the linker and the C library of a machine's build.
-    if env::var("PROFILE").is_ok_and(|profile| profile == "release")
-        && env::var_os("CARGO_FEATURE_MACHINE").is_some()
+    if env::var("OPT_LEVEL").is_ok_and(|level| level != "0") && env::var_os("CARGO_FEATURE_MACHINE").is_some()
     {
         // Templates of C++ and generics of Rust leave many twins. Nothing here
         // tells functions apart by their address.

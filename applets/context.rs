@@ -5,9 +5,10 @@
 use std::io::IsTerminal;
 
 use proa_admin_client::contexts::{self, variable};
-use proa_admin_client::{Cluster, Result, identity};
-use proa_admin_model::context::Context;
-use proa_net::tls::Pass;
+use proa_admin_client::identity;
+use proa_machine_api::{Result, context::Context};
+use proa_machine_client::Cluster;
+use proa_transport::tls::Pass;
 
 const IDENTITY: &str = "PROA_IDENTITY";
 

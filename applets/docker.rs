@@ -2,10 +2,12 @@
 //!
 //! Thin by rule: what it does is in `proa-docker-engine`.
 
-use crate::Applet;
-use proa_base::usage::{Argument, Usage};
-use proa_docker_engine::Error;
 use std::process::ExitCode;
+
+use proa_base::usage::{Argument, Usage};
+use proa_podman_executor::Error;
+
+use crate::Applet;
 
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "docker", link: "/usr/bin/docker", main, usage };

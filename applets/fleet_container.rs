@@ -3,8 +3,8 @@
 use std::{path::Path, process::ExitCode};
 
 use proa_base::usage::{Argument, Usage};
-use proa_fleet_container::images::job;
-use proa_fleet_container::{
+use proa_image_store::job;
+use proa_supervisor::{
     cleanup, pull, remove_volume, run, run_attached, send_blocks, serve_backups, serve_exec,
 };
 
@@ -61,9 +61,11 @@ fn main(args: Vec<String>) -> ExitCode {
         ["remove-volume", file] => remove_volume(Path::new(file)).map(|()| 0),
         ["run-attached", file] => run_attached(Path::new(file)).map(|()| 0),
         ["build", seconds] if seconds.parse::<u64>().is_ok() => {
-            job::run(std::time::Duration::from_secs(seconds.parse().unwrap_or_default())).map(|()| 0)
+            job::run(std::time::Duration::from_secs(seconds.parse().unwrap_or_default()))
+                .map(|()| 0)
+                .map_err(Into::into)
         }
-        ["build-cleanup"] => job::clean_up().map(|()| 0),
+        ["build-cleanup"] => job::clean_up().map(|()| 0).map_err(Into::into),
         ["exec"] => serve_exec().map(|()| 0),
         ["send-blocks"] => send_blocks().map(|()| 0).map_err(Into::into),
         ["serve-backups", directory] => serve_backups(directory).map(|()| 0).map_err(Into::into),

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use proa_base::usage::{Flag, Usage};
-use proa_fleet_daemon::config::{Config, PROGRAM};
+use proa_fleet_registry::config::{Config, PROGRAM};
 
 use crate::{Applet, start};
 

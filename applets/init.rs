@@ -16,7 +16,7 @@ pub const KNOWN: [&Program; 10] = [
     &proa_admin_daemon::settings::PROGRAM,
     &proa_docker_model::registries::PROGRAM,
     &proa_etcd_server::settings::PROGRAM,
-    &proa_fleet_daemon::config::PROGRAM,
+    &proa_fleet_registry::config::PROGRAM,
     &proa_network_daemon::config::PROGRAM,
     &proa_network_daemon::firewall::settings::PROGRAM,
     &proa_provision_agent::settings::PROGRAM,

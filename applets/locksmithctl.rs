@@ -5,20 +5,13 @@
 
 use std::process::ExitCode;
 
-use proa_base::{
-    flags,
-    settings::list,
-    text::{printable, printable_lines},
-    usage::{Argument, Flag, Usage},
-};
-use proa_net::tls::Pass;
-use proa_update_engine::{
-    locksmith::{
-        Error, Store, command,
-        config::{Config, own_group},
-    },
-    settings::Endpoints,
-};
+use proa_base::text::{printable, printable_lines};
+use proa_base::usage::{Argument, Flag, Usage};
+use proa_base::{flags, settings::list};
+use proa_transport::tls::Pass;
+use proa_update_engine::locksmith::config::{Config, own_group};
+use proa_update_engine::locksmith::{Error, Store, command};
+use proa_update_engine::settings::Endpoints;
 
 use crate::Applet;
 

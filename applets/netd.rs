@@ -2,18 +2,12 @@
 
 use std::{path::Path, process::ExitCode};
 
-use proa_base::{
-    cli,
-    settings::read_file,
-    usage::{Argument, Usage},
-};
-use proa_network_daemon::{
-    Error, client,
-    config::{Config, PROGRAM},
-    dns,
-    firewall::{self, host},
-    flannel, password, status,
-};
+use proa_base::usage::{Argument, Usage};
+use proa_base::{cli, settings::read_file};
+use proa_network_client::{Error, client, status};
+use proa_network_daemon::config::{Config, PROGRAM};
+use proa_network_daemon::firewall::{self, host};
+use proa_network_daemon::{dns, flannel, password};
 use tokio::runtime::Builder;
 
 use crate::{Applet, start};
@@ -65,7 +59,7 @@ fn usage() -> Usage {
 
 /// The addresses that the daemons' settings tell them to listen on. A daemon with invalid settings does not start.
 fn listeners() -> Vec<String> {
-    use proa_fleet_daemon::config as fleet;
+    use proa_fleet_registry::config as fleet;
     let fleet_file = read_file(&std::fs::read_to_string(fleet::CONFIG_FILE).unwrap_or_default());
     let etcd = proa_etcd_server::settings::settle_here(&[], proa_admin_daemon::ETCD_FILE.as_ref());
     let etcd_names =

@@ -12,18 +12,13 @@ use std::{
 };
 
 use argh::{ArgsInfo, FromArgs};
-use proa_base::{
-    copied::{DAEMONS, is_machine},
-    file, flags, machine,
-    random::random,
-    text,
-    usage::Usage,
-    utc::utc,
-};
+use proa_base::copied::{DAEMONS, is_machine};
+use proa_base::{file, flags, machine, random::random, text, usage::Usage, utc::utc};
+
 #[cfg(feature = "machine")]
 use proa_etcd_server::{config::unauthenticated_ports, settings::settle_here};
 use proa_key::{Authority, ClusterKey, Keys, Role, check_name};
-use proa_net::tls::{Pass, STALE_FOR, TlsError, read_keys};
+use proa_transport::tls::{Pass, STALE_FOR, TlsError, read_keys};
 
 use crate::Applet;
 use inventory::Store;

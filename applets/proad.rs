@@ -11,19 +11,27 @@ use crate::{Applet, init::KNOWN};
 pub const APPLET: Applet = Applet { name: "proad", link: "/usr/bin/proad", main, usage };
 
 fn usage() -> Usage {
-    let about = "Serve the machine API for proactl, back up the store and forward logs.";
-    PROGRAM.usage(APPLET.name, about).with_examples(&["proad --backup-interval 1h"])
+    let about = "Serve the machine API for proactl, send alerts and forward logs.";
+    let worker = Usage::new(
+        "worker",
+        "Look after volumes, images and backups, with the settings of the running proad.",
+    );
+    Usage { commands: vec![worker], ..PROGRAM.usage(APPLET.name, about) }
+        .with_examples(&["proad --backup-interval 1h", "proad worker"])
 }
 
 fn main(args: Vec<String>) -> ExitCode {
     proa_base::log::start("info");
-    let run = || -> proa_admin_client::Result {
-        let settings = settings::load(&args)?;
+    let run = || -> proa_machine_api::Result {
+        let settings = (args != ["worker"]).then(|| settings::load(&args)).transpose()?;
         if !proa_base::copied::is_machine() {
             return Err("this daemon runs only on a Proa machine; use proactl on your computer".into());
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let result = runtime.block_on(proa_admin_daemon::run(settings, &KNOWN));
+        let result = match settings {
+            Some(settings) => runtime.block_on(proa_admin_daemon::run(settings, &KNOWN)),
+            None => runtime.block_on(proa_worker::run()),
+        };
         // A thread may be blocked on a hung disk.
         runtime.shutdown_background();
         result

@@ -3,8 +3,8 @@
 use proa_base::settings::{Program, read_file};
 use proa_base::{cmdline, text};
 use proa_etcd_server::Protected;
-use proa_fleet_daemon::config::{CONFIG_FILE, PROGRAM as FLEETD};
 use proa_fleet_model::service::records::CatalogKey;
+use proa_fleet_registry::config::{CONFIG_FILE, PROGRAM as FLEETD};
 use proa_update_model::reboot::{lease, semaphore};
 use proa_update_server::config::PROGRAM as OMAHAD;
 

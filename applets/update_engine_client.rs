@@ -49,7 +49,7 @@ fn usage() -> Usage {
         notes: vec!["Specify exactly one flag. Flags may start with one dash or two.".to_owned()],
         ..Usage::new(APPLET.name, "Query and control this machine's updater.")
     }
-    .with_examples(&["update_engine_client -status", "update_engine_client -update_to=0.1.0"])
+    .with_examples(&["update_engine_client -status", "update_engine_client -update_to=0.2.0"])
 }
 
 /// Cells of the progress bar.

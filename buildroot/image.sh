@@ -15,7 +15,8 @@
 # set. PROA_KEYS is the folder of the keys whose updates it takes, build/keys unless
 # set; they are made when there are none. PROA_INTEL_MICROCODE=1 adds Intel's CPU
 # microcode. PROA_PACKAGES is the packages.list of an earlier image whose packages
-# are wanted again; else they are those of today.
+# are wanted again; else they are those of today. PROA_DOWNLOAD_LEVEL is zstd's level
+# for proa.img.zst (default 12).
 #
 # Everything is made from plain files: no loop device, no mount, no root.
 set -euo pipefail
@@ -35,6 +36,7 @@ work=$(mktemp -d "$out/work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
 version=${PROA_VERSION:-$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)}
+download_level=${PROA_DOWNLOAD_LEVEL:-12}
 
 # Sizes in MiB.
 esp_start=1 esp_size=256
@@ -154,7 +156,7 @@ cmdline+=" $(<"$kernel/parameters")"
 key=$({
     basename "$kernel"
     cat "$binary" "$keys/keys.json" "$keys/update-payload-key.pub.pem" "$release_tool"
-    echo "$version"
+    echo "$version $download_level"
     cat "$PROA_PACKAGES"
     find LICENSE buildroot/{image,rootfs,slot}.sh buildroot/{cmdline,files}.txt buildroot/{overlay,units} \
         -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum
@@ -192,7 +194,7 @@ mv "$work/disk" "$out/proa.img"
 # A window of 256 MiB reaches from the slot back to the kernel and the binary in the
 # boot partition, so these are in the download once. `zstd -d --long=28` unpacks it.
 # With worker threads, zstd misses megabytes of these matches, depending on their offsets.
-zstd -q -f --single-thread -12 --long=28 "$out/proa.img" -o "$out/proa.img.zst"
+zstd -q -f --single-thread "-$download_level" --long=28 "$out/proa.img" -o "$out/proa.img.zst"
 echo "$key" >"$out/image.key"
 
 echo "image: kernel $(stat -c %s "$out/vmlinuz"), initrd $(stat -c %s "$out/initrd")," \

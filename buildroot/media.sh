@@ -18,6 +18,8 @@ debian=$(PROA_PACKAGES=$image/packages.list buildroot/debian.sh)
 keys=$(keys_folder)
 key=$(cat "$image/proa.img.zst" "$keys/release.pk8" buildroot/media.sh | content_key)
 if [ "$(cat "$out/.key" 2>/dev/null)" = "$key" ] && (cd "$out" && sha256sum --status --check SHA256SUMS 2>/dev/null); then
+    # `make one` compares the time of this file with that of the sources.
+    touch "$out/.key"
     echo "media: $out is up to date"
     exit
 fi

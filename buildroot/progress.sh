@@ -12,12 +12,13 @@ cd "$(dirname "$0")/.."
 
 # Minutes of processor time, measured on a server with two cores. They hold until a part has
 # shown its own speed.
-declare -A core_minutes=([RocksDB]=11 [programs]=26 [image]=2 [boot]=6)
+declare -A core_minutes=([RocksDB]=11 [programs]=13 [release]=26 [image]=2 [boot]=4)
 # What is there when a part is done, whatever it was made of.
 declare -A results=(
     [RocksDB]="$cache_root/rocksdb-*/librocksdb.a"
-    [programs]='target/x86_64-unknown-linux-gnu/release/proa'
-    [image]='build/image.key'
+    [programs]='target/x86_64-unknown-linux-gnu/quick/proa'
+    [release]='target/x86_64-unknown-linux-gnu/release/proa'
+    [image]='build/quick/image.key'
 )
 cores=$(nproc)
 
@@ -49,8 +50,8 @@ steps() {
         work=$(newest "$cache_root/rocksdb-build.*")
         echo "$(find "$work/target" -name '*.o' | grep -cE '(small|fast)-..\.o$')" "$(wc -l <"$work/crate/rocksdb_lib_sources.txt")"
         ;;
-    # The link of the last program takes as long as forty others.
-    programs)
+    # The last steps take as long as forty others.
+    programs | release)
         echo "$(grep -c '^ *Compiling' "$log")" $(($(cargo tree --locked -p proa -p proa-qemu -p proa-release \
             -e normal,build --prefix none --no-dedupe | cut -d ' ' -f 1,2 | sort -u | wc -l) + 40))
         ;;
@@ -91,7 +92,7 @@ run() {
     log=$(mktemp)
     was_there=$(compgen -G "${results[$part]}" || true)
     # Programs go on where they were cut off.
-    [ "$part" != programs ] || [ ! -d target/x86_64-unknown-linux-gnu/release/deps ] || was_there=yes
+    [ "$part" = RocksDB ] || [ ! -d "$(dirname "${results[$part]}")/deps" ] || was_there=yes
     report "$part" &
     reporter=$!
     trap 'kill $reporter; rm -f "$log"' EXIT

@@ -23,7 +23,7 @@ deltas=${PROA_DELTAS:-3}
 # machines from newer ones cannot do so for ever.
 expires_days=${PROA_EXPIRES_DAYS:-365}
 # The lowest version that can take this one.
-minimum=${PROA_MINIMUM:-0}
+minimum=${PROA_MINIMUM:-0.2.0}
 
 # The released versions below this one, the highest first. To `sort`, ~ comes before
 # the end, as the - of a pre-release does in versions.

@@ -89,6 +89,7 @@ pub fn release(wanted: Wanted) -> Result<Release, Error> {
         minimum: wanted.minimum,
         root_hash,
         slot_bytes: verity::sealed_bytes(slot.superblock.data_blocks),
+        cluster_version: proa_base::cluster_version::ClusterVersion::current(),
         unlocks_luks2: slot.has_name("unlocks-luks2"),
         payloads,
     })

@@ -2,7 +2,7 @@
 //!
 //! It would load the modules that `/etc/nsswitch.conf` names, and those of another version than
 //! this binary is linked with end the process. Our programs ask for hosts themselves
-//! (`proa_net::host`). Libraries that are linked in find nothing here: that of the
+//! (`proa_transport::host`). Libraries that are linked in find nothing here: that of the
 //! message bus, which would take bus addresses with names, and the groups of whoever is at the
 //! other end.
 

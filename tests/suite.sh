@@ -17,7 +17,7 @@ fi
 
 if [ -s "$PROA_SKIPPED" ]; then
     sort -u "$PROA_SKIPPED"
-    echo "== no test failed, but $(sort -u "$PROA_SKIPPED" | wc -l) were skipped"
-else
+    echo "== no test failed, but these were skipped"
+elif [ "${DRY_RUN:-0}" = 0 ]; then
     echo "== all tests passed"
 fi

@@ -1,6 +1,6 @@
 //! `--discovery-srv`: the members by the SRV records of a domain.
 
-use proa_net::srv::{Endpoint, clients};
+use proa_transport::srv::{Endpoint, clients};
 
 /// Which members that were found are asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use proa_etcd_client::api::url::{self, Address};
-use proa_net::tls::{ClientTls, TlsFiles};
-use proa_net::web::{Line, Proxies, Target, Unreached};
+use proa_transport::tls::{ClientTls, TlsFiles};
+use proa_transport::web::{Line, Proxies, Target, Unreached};
 
 /// More than a whole v2 tree in one answer: a guard against a peer that never ends.
 const MAX_BODY_BYTES: usize = 1 << 30;

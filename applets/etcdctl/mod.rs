@@ -40,7 +40,7 @@ use std::process::ExitCode;
 
 use proa_base::near;
 use proa_etcd_client::{Client, Timeouts};
-use proa_net::tls::TlsFiles;
+use proa_transport::tls::TlsFiles;
 
 use crate::Applet;
 use args::{Args, Flag, argument_places, places_behind_flags};

@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use proa_net::tls::{Pass, TlsFiles};
+use proa_transport::tls::{Pass, TlsFiles};
 
 use super::args::{Args, is_true};
-use super::failure::Failure;
-use super::setting;
+use super::{failure::Failure, setting};
 
 /// What to dial with. When nothing was said about TLS that is the pass of a closed cluster,
 /// if there is one here.

@@ -3,7 +3,7 @@
 use std::{error::Error, path::PathBuf};
 
 use proa_fleet_client::client::Endpoint;
-use proa_net::tls::{Pass, TlsFiles};
+use proa_transport::tls::{Pass, TlsFiles};
 
 use super::args::Fleetctl;
 

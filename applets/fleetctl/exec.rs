@@ -8,7 +8,7 @@ use std::{thread, time::Duration};
 use argh::{ArgsInfo, FromArgs};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{self, Bytes, Incoming};
-use proa_fleet_client::terminal::{self, RawMode};
+use proa_fleet_client::terminal::{self, Mode};
 use proa_fleet_model::exec::{CONTENT_TYPE, Frame, INPUT_WINDOW, KEEPALIVE_MS, Session, Start};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Sender};
@@ -126,11 +126,7 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Exec) -> Result<
     let unit = project::running_unit(remote, selection, &args.name, args.index).await?;
     let command = [&args.program].into_iter().chain(&args.arguments).cloned().collect();
     let start = Start { command, user: args.user.clone(), terminal };
-    let first = match environment.is_empty() && args.workdir.is_none() {
-        // Earlier releases know only this frame.
-        true => Frame::Start(start),
-        false => Frame::Open(Session::Command { start, environment, directory: args.workdir.clone() }),
-    };
+    let first = Frame::Open(Session::Command { start, environment, directory: args.workdir.clone() });
     let (sender, output) = open(remote, &unit).await?;
     interact(first, terminal.is_some(), sender, output)
         .await
@@ -144,7 +140,7 @@ pub async fn open(remote: &Remote, unit: &str) -> Result<(Sender<Frame>, Incomin
 }
 
 /// A request body, and the sender of its frames.
-pub fn input() -> (Sender<Frame>, proa_fleet_client::http::Body) {
+pub fn input() -> (Sender<Frame>, proa_transport::http::Body) {
     let (sender, frames) = mpsc::channel(QUEUE_FRAMES);
     let encode = |frame: Frame| io::Result::Ok(body::Frame::data(Bytes::from(frame.encode())));
     (sender, StreamBody::new(ReceiverStream::new(frames).map(encode)).boxed_unsync())
@@ -169,7 +165,7 @@ pub async fn interact(
 ) -> io::Result<u8> {
     let (mut resized, mut terminated) =
         (signal(SignalKind::window_change())?, signal(SignalKind::terminate())?);
-    let _raw_mode = has_terminal.then(RawMode::enter);
+    let _raw_mode = has_terminal.then(Mode::raw);
     sender.send(first).await.map_err(|_| connection_lost())?;
     let (window, unacknowledged) = sync_channel(INPUT_WINDOW);
     // A blocked read cannot be cancelled, so it has a thread that nothing waits for.

@@ -174,6 +174,21 @@ const STATUSES: &[(u8, &str)] = &[
     (4, "`status` only: the first unit that is not active is unknown to systemd."),
 ];
 
+/// The commands by task, the most common first.
+const TASKS: &[(&str, &str)] = &[
+    ("Deploy services", "up down scale rollback start stop restart config verify"),
+    ("Inspect services", "ps list-services logs events history stats list-routes list-volumes"),
+    ("Work in containers", "exec run cp port-forward"),
+    ("Manage images and secrets", "build image login logout secret"),
+    (
+        "Manage systemd units, with start and stop",
+        "submit load unload destroy list-units list-unit-files cat status journal move",
+    ),
+    ("Maintain machines", "list-machines cordon uncordon drain rebalance ssh"),
+    ("Repair", "replace unpin retry-certificate"),
+    ("Other commands", "fd-forward version"),
+];
+
 fn usage() -> Usage {
     let notes = vec![
         "Environment variables: FLEETCTL_ENDPOINT, FLEETCTL_CA_FILE, FLEETCTL_CERT_FILE, \
@@ -186,6 +201,7 @@ fn usage() -> Usage {
         is_global: true,
         notes,
         statuses: STATUSES,
+        tasks: TASKS,
         ..proa_base::usage::of::<args::Fleetctl>(APPLET.name)
     }
     .with_examples(&[
@@ -377,5 +393,17 @@ async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Re
         Command::Destroy(args) => {
             change::destroy(remote, &args.units, waiting(args.no_block, args.block_attempts)).await.map(done)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_command_belongs_to_one_task() {
+        let mut listed = Vec::from_iter(super::TASKS.iter().flat_map(|(_, names)| names.split(' ')));
+        let mut commands = Vec::from_iter(super::usage().commands.iter().map(|command| command.name));
+        listed.sort_unstable();
+        commands.sort_unstable();
+        assert_eq!(listed, commands);
     }
 }

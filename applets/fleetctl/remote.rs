@@ -89,13 +89,6 @@ impl Remote {
         self.pages("/fleet/v1/state", part).await
     }
 
-    /// The states of one unit.
-    pub async fn states_of(&self, unit: &str) -> Result<Vec<UnitState>, Error> {
-        let path = format!("/fleet/v1/state?unitName={}", encode(unit));
-        let page: UnitStatePage = self.get(&path).await?;
-        Ok(page.states)
-    }
-
     /// All machines.
     pub async fn machines(&self) -> Result<Vec<Machine>, Error> {
         let part = |page: MachinePage| (page.machines, page.next_page_token);
@@ -210,7 +203,6 @@ impl Remote {
         part: fn(P) -> (Vec<T>, String),
     ) -> Result<Vec<T>, Error> {
         let mut all = Vec::new();
-        // Earlier releases ignore the parameter and send pages.
         let mut next = format!("{path}?all=true");
         for _ in 0..MAX_PAGES {
             let (items, token) = part(self.get(&next).await?);

@@ -7,15 +7,16 @@ mod usage;
 
 use std::{path::PathBuf, process::ExitCode};
 
-use args::Command;
 use http::Method;
 use proa_base::text::{printable, printable_lines};
-use proa_net::tls::{Pass, TlsFiles};
+use proa_transport::tls::{Pass, TlsFiles};
 use proa_update_model::omaha::bare_id;
 use proa_update_server::client::{self, Endpoint};
 use serde_json::{Value, json};
 
 use crate::Applet;
+use args::Command;
+
 pub use release::{read as read_release, verify_payloads};
 use usage::usage;
 

@@ -7,7 +7,7 @@ use proa_base::{copied::is_machine, machine, settings::list, utc::utc};
 use proa_etcd_client::api::etcdserverpb::{PutRequest, RangeRequest};
 use proa_etcd_client::{Client, Timeouts, identities, prefix_range};
 use proa_key::{IDENTITIES_PREFIX, IdentityRecord, OUT_PREFIX, ShutOut, Sighting, revocation_warning};
-use proa_net::tls::Pass;
+use proa_transport::tls::Pass;
 use serde_json::json;
 use tokio::runtime::Runtime;
 

@@ -1,8 +1,10 @@
 //! `proactl alert`.
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{About, Cluster, Result, alerts, say};
-use proa_admin_model::{alerts::origin, route::Route};
+use proa_admin_client::alerts;
+use proa_admin_model::{alerts::origin, routes};
+use proa_machine_api::{About, Result};
+use proa_machine_client::{Cluster, say};
 
 use super::{output, target::Target};
 
@@ -65,7 +67,7 @@ impl Alert {
             Command::Set(set) => set.run(cluster).await,
             Command::Test(Test {}) => {
                 let (machine, _) = alerts::state(cluster).await?;
-                cluster.on(&machine).call::<()>(Route::TestAlert, "", &()).await?;
+                cluster.on(&machine).call(routes::TEST_ALERT, "", &()).await?;
                 say(format!("The receivers have accepted a test from {}.", machine.name));
                 Ok(())
             }

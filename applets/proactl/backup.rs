@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::volumes::export::Consistency;
-use proa_admin_client::{Result, backup, observe, recovery, restic};
-use proa_admin_model::status::reachable;
+use proa_admin_client::recovery;
+use proa_backup_client::{commands, export::Consistency, snapshots};
+use proa_machine_api::{Result, status::reachable};
+use proa_machine_client::observe;
 
 use super::output::{self, table};
 use super::target::{Scope, Target};
@@ -28,6 +29,8 @@ enum BackupCommand {
     History(backup_restore::History),
     Restore(backup_restore::Restore),
     Check(backup_target::Check),
+    Verify(backup_target::Verify),
+    Accept(backup_target::Accept),
     Prune(backup_target::Prune),
     Delete(backup_target::Delete),
     List(List),
@@ -139,18 +142,20 @@ impl Backup {
         match self.command {
             BackupCommand::Target(it) => it.run(&target.cluster().await?).await,
             BackupCommand::Status(it) => it.run(&target.cluster().await?).await,
-            BackupCommand::Run(it) => restic::run(&target.cluster().await?, &it.names).await,
+            BackupCommand::Run(it) => commands::run(&target.cluster().await?, &it.names).await,
             BackupCommand::History(it) => it.run(&target.cluster().await?).await,
             BackupCommand::Restore(it) => it.run(&target.cluster().await?).await,
             BackupCommand::Check(it) => it.run(&target.cluster().await?).await,
+            BackupCommand::Verify(it) => commands::verify(&target.cluster().await?, &it.names).await,
+            BackupCommand::Accept(it) => commands::accept(&target.cluster().await?, &it.name).await,
             BackupCommand::Prune(it) => it.run(&target.cluster().await?).await,
             BackupCommand::Delete(it) => it.run(&target.cluster().await?).await,
             BackupCommand::List(list) => list.run(target).await,
-            BackupCommand::Create(Create {}) => backup::create(&target.cluster().await?).await.map(drop),
+            BackupCommand::Create(Create {}) => snapshots::create(&target.cluster().await?).await.map(drop),
             BackupCommand::Save(it) if it.live && !it.volumes => Err("--live requires --volumes".into()),
             BackupCommand::Save(it) => {
                 let volumes = it.volumes.then(|| consistency(it.live));
-                backup::save(
+                snapshots::save(
                     &target.cluster().await?,
                     &it.directory,
                     it.name.as_deref(),
@@ -178,7 +183,7 @@ impl List {
         let rows = reachable(&reports).flat_map(|(machine, status)| {
             status.backups.iter().map(|it| {
                 let age =
-                    proa_admin_model::age((status.time_unix_ms / 1000).saturating_sub(it.created_unix_s));
+                    proa_machine_api::age((status.time_unix_ms / 1000).saturating_sub(it.created_unix_s));
                 [
                     it.name.clone(),
                     machine.name.clone(),

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::config::{DEFAULT_TIMEOUT_S, Rollout};
-use proa_admin_client::restic::restore::{Afterwards, Backups, Into, Subject};
-use proa_admin_client::{Cluster, Result, now_unix_ms};
-use proa_admin_model::{age, inventory::find, restic::time};
+use proa_backup_client::restore::{Backups, Into, Subject};
+use proa_backup_client::restore_cluster::Afterwards;
+use proa_backup_model::time;
 use proa_fleet_model::service::name::Name;
+use proa_machine_api::{Result, age, inventory::find};
+use proa_machine_client::{Cluster, now_unix_ms};
 use proa_volume_model::inventory::size;
 
 use super::{backup_target, consent, output, shutdown};
@@ -19,6 +21,21 @@ pub struct History {
     /// print JSON
     #[argh(switch)]
     json: bool,
+    /// target to read (default: the cluster's own)
+    #[argh(option, arg_name = "target")]
+    from: Option<String>,
+    /// cluster key of the backups at --from, if the machines have another one
+    #[argh(option, arg_name = "file")]
+    key_file: Option<PathBuf>,
+    /// private key for the SFTP server of --from
+    #[argh(option, arg_name = "file")]
+    ssh_key: Option<PathBuf>,
+    /// host keys of that server
+    #[argh(option, arg_name = "file")]
+    known_hosts: Option<PathBuf>,
+    /// CA bundle used to verify the S3 server of --from
+    #[argh(option, arg_name = "file")]
+    ca_file: Option<PathBuf>,
     /// volume, service or project (default: the store)
     #[argh(positional)]
     name: Option<String>,
@@ -32,6 +49,12 @@ pub struct Restore {
     /// use the newest backup up to this time, such as "2027-01-31 12:00" (UTC) or "2h ago"
     #[argh(option, arg_name = "time", from_str_fn(until))]
     time: Option<u64>,
+    /// use the backup with this ID from proactl backup history
+    #[argh(option, arg_name = "id")]
+    snapshot: Option<String>,
+    /// restore only this file or directory, relative to the top of its volume
+    #[argh(option, arg_name = "path")]
+    path: Option<String>,
     /// copy the data into this project's volumes, and leave the original alone
     #[argh(option, arg_name = "project", from_str_fn(project))]
     into: Option<Name>,
@@ -50,7 +73,10 @@ pub struct Restore {
     /// replace the store, and restore all volumes that no machine has; requires --from
     #[argh(switch)]
     cluster: bool,
-    /// with --cluster, do not continue the backups at that target
+    /// with --cluster, continue the backups at that target, and stop those of the original cluster
+    #[argh(switch)]
+    take_over: bool,
+    /// with --cluster, leave the restored cluster without a backup target
     #[argh(switch)]
     no_backups: bool,
     /// target to read (default: the cluster's own)
@@ -89,11 +115,31 @@ fn project(text: &str) -> std::result::Result<Name, String> {
     name.ok_or("expected a project name of lowercase letters, digits, '-' and '_'".into())
 }
 
+/// The flags `--from`, those of [`backup_target::target`], and `--key-file`.
+type Source<'a> = (&'a Option<String>, [&'a Option<PathBuf>; 3], &'a Option<PathBuf>);
+
+async fn open<'a>(
+    cluster: &'a Cluster,
+    (from, files, key_file): Source<'_>,
+    until_unix_s: Option<u64>,
+) -> Result<Backups<'a>> {
+    if key_file.is_some() && from.is_none() {
+        return Err("--key-file requires --from TARGET".into());
+    }
+    let from = backup_target::target(cluster, from.as_deref(), files).await?;
+    let key = key_file.as_deref().map(proa_transport::tls::read_keys).transpose()?.map(|keys| keys.own);
+    Backups::open(cluster, (from, key), until_unix_s).await
+}
+
 impl History {
     pub async fn run(self, cluster: &Cluster) -> Result {
-        let all = Backups::open(cluster, (None, None), None).await?.history(self.name.as_deref()).await?;
+        let files = [&self.ssh_key, &self.known_hosts, &self.ca_file];
+        let all = open(cluster, (&self.from, files, &self.key_file), None)
+            .await?
+            .history(self.name.as_deref())
+            .await?;
         if self.json {
-            let row = |(name, it): &(String, proa_admin_model::restic::history::Snapshot)| serde_json::json!({"name": name, "id": it.id, "timeUnixS": it.time_unix_s, "sizeBytes": it.size_bytes});
+            let row = |(name, it): &(String, proa_backup_model::history::Snapshot)| serde_json::json!({"name": name, "id": it.id, "timeUnixS": it.time_unix_s, "sizeBytes": it.size_bytes});
             return output::json(&Vec::from_iter(all.iter().map(row)));
         }
         let rows = all.into_iter().map(|(name, it)| {
@@ -116,7 +162,9 @@ impl Restore {
             (self.cluster && self.from.is_none(), "--cluster requires --from TARGET, because it replaces the store that knows the target"),
             (self.cluster && self.to.is_some(), "--to does not apply to --cluster"),
             (self.no_backups && !self.cluster, "--no-backups requires --cluster"),
-            (self.key_file.is_some() && self.from.is_none(), "--key-file requires --from TARGET"),
+            (self.take_over && (self.no_backups || !self.cluster), "--take-over requires --cluster, and excludes --no-backups"),
+            (self.snapshot.is_some() && (self.time.is_some() || self.lost.is_some()), "--snapshot excludes --time and --lost"),
+            (self.path.is_some() && (self.name.is_none() || copies > 0 || self.to.is_some()), "--path requires NAME, and excludes --into, --volume and --to"),
         ];
         faults.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, message)| Err(message))
     }
@@ -126,9 +174,13 @@ impl Restore {
         let (machines, consent) = (cluster.machines().await?, consent(self.dry_run, self.yes));
         let to = self.to.as_ref().map(|name| find(&machines, name)).transpose()?;
         let files = [&self.ssh_key, &self.known_hosts, &self.ca_file];
-        let from = backup_target::target(cluster, self.from.as_deref(), files).await?;
-        let key = self.key_file.as_deref().map(proa_net::tls::read_keys).transpose()?.map(|keys| keys.own);
-        let backups = Backups::open(cluster, (from, key), self.time).await?;
+        let mut backups = open(cluster, (&self.from, files, &self.key_file), self.time).await?;
+        if let Some(id) = &self.snapshot {
+            backups.pin(self.name.as_deref(), id).await?;
+        }
+        if let Some((name, path)) = self.name.as_ref().zip(self.path.as_ref()) {
+            return backups.restore_path(name, path, consent).await;
+        }
         let into = match (&self.into, &self.volume) {
             (Some(project), _) => Into::Project(project.as_str()),
             (None, Some(volume)) => Into::Volume(volume),
@@ -148,8 +200,12 @@ impl Restore {
                 rollout.run(cluster, std::slice::from_ref(machine), consent).await
             }
             (None, None, None) => {
-                let afterwards = if self.no_backups { Afterwards::Stop } else { Afterwards::Continue };
-                backups.restore_cluster(afterwards, consent).await
+                let afterwards = match (self.no_backups, self.take_over) {
+                    (true, _) => Afterwards::Stop,
+                    (_, true) => Afterwards::TakeOver,
+                    (false, false) => Afterwards::Undecided,
+                };
+                proa_admin_client::recovery::restore_from_target(cluster, backups, afterwards, consent).await
             }
         }
     }

@@ -4,14 +4,15 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::restic::{self, Maintenance};
-use proa_admin_client::{About, Cluster, Result, contexts::variable, say};
-use proa_admin_model::age;
-use proa_admin_model::restic::records::{Overview, Record, Settings};
-use proa_admin_model::restic::target::{Credentials, Location, Target};
-use proa_admin_model::restic::{api::Setup, time};
+use proa_admin_client::contexts::variable;
+use proa_backup_client::commands::{self, Maintenance};
+use proa_backup_model::records::{Overview, Record, Settings};
+use proa_backup_model::target::{Credentials, Location, Target};
+use proa_backup_model::{api::Foreign, api::Setup, time};
 use proa_base::{secret::SecretBytes, text::decode_any};
 use proa_fleet_model::service::backup::INTERVALS_S;
+use proa_machine_api::{About, Result, age};
+use proa_machine_client::{Cluster, say};
 use proa_volume_model::inventory::size;
 
 use super::{consent, output};
@@ -46,6 +47,9 @@ struct Set {
     /// interval between checks that the backups can be read (default 7d)
     #[argh(option, arg_name = "duration", from_str_fn(interval_s))]
     check_every: Option<u64>,
+    /// interval between restore drills of each volume, or never (default 7d)
+    #[argh(option, arg_name = "duration", from_str_fn(optional_interval_s))]
+    verify_every: Option<u64>,
     /// number of newest backups to keep, at least 1 (default 10)
     #[argh(option, arg_name = "count", from_str_fn(positive))]
     keep_last: Option<usize>,
@@ -73,6 +77,9 @@ struct Set {
     /// continue the backups that are already at the target
     #[argh(switch)]
     existing: bool,
+    /// make this cluster the target's owner, so that the previous one can no longer write to it; implies --existing
+    #[argh(switch)]
+    take_over: bool,
     /// cluster key of those backups, if the machines have another one
     #[argh(option, arg_name = "file")]
     key_file: Option<PathBuf>,
@@ -117,6 +124,24 @@ pub struct Check {
     names: Vec<String>,
 }
 
+/// Restore the newest backups into temporary volumes, and start isolated copies of their services on them.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "verify")]
+pub struct Verify {
+    /// volumes, services or projects (default: all)
+    #[argh(positional)]
+    pub names: Vec<String>,
+}
+
+/// Declare that a backup which has shrunk, or is of a new volume, is as intended.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "accept")]
+pub struct Accept {
+    /// volume, service or project
+    #[argh(positional)]
+    pub name: String,
+}
+
 /// Delete the expired backups at the target now.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "prune")]
@@ -145,6 +170,10 @@ fn positive(text: &str) -> std::result::Result<usize, String> {
 fn interval_s(text: &str) -> std::result::Result<u64, String> {
     let seconds = time::parse_duration_s(text).filter(|it| INTERVALS_S.contains(it));
     seconds.ok_or("expected a duration from 1m to 366d, such as 6h or 7d".into())
+}
+
+fn optional_interval_s(text: &str) -> std::result::Result<u64, String> {
+    if text == "never" { Ok(0) } else { interval_s(text).map_err(|error| format!("{error}, or never")) }
 }
 
 /// A file's text with Unix line endings, however an editor has saved it. `marker` must be in it.
@@ -192,23 +221,27 @@ pub async fn target(
         ssh_key: SecretBytes(read_text(ssh_key, "PRIVATE KEY", "a private key in OpenSSH's format")?.into()),
         known_hosts: read_text(known_hosts, " AAAA", "host keys, as ssh-keyscan prints them")?,
     };
-    restic::resolve(cluster, Target { location, credentials }).await.map(Some)
+    commands::resolve(cluster, Target { location, credentials }).await.map(Some)
 }
 
 impl TargetCommands {
     pub async fn run(self, cluster: &Cluster) -> Result {
         let it = match self.command {
             TargetCommand::Set(it) => it,
-            TargetCommand::Remove(it) => return restic::remove(cluster, consent(false, it.yes)).await,
+            TargetCommand::Remove(it) => return commands::remove(cluster, consent(false, it.yes)).await,
         };
-        if it.key_file.is_some() && !it.existing {
+        if it.key_file.is_some() && !it.existing && !it.take_over {
             return Err("--key-file requires --existing".into());
         }
-        let key =
-            it.key_file.as_deref().map(proa_net::tls::read_keys).transpose()?.map(|keys| keys.own.reveal());
+        let key = it
+            .key_file
+            .as_deref()
+            .map(proa_transport::tls::read_keys)
+            .transpose()?
+            .map(|keys| keys.own.reveal());
         let target =
             target(cluster, it.target.as_deref(), [&it.ssh_key, &it.known_hosts, &it.ca_file]).await?;
-        let mut settings = restic::overview(cluster).await?.settings.unwrap_or_default();
+        let mut settings = commands::overview(cluster).await?.settings.unwrap_or_default();
         let Settings { every_s, check_every_s, keep, .. } = &mut settings;
         (*every_s, *check_every_s) = (it.every.unwrap_or(*every_s), it.check_every.unwrap_or(*check_every_s));
         keep.last = it.keep_last.unwrap_or(keep.last);
@@ -216,27 +249,19 @@ impl TargetCommands {
             (it.keep_hourly.unwrap_or(keep.hourly), it.keep_daily.unwrap_or(keep.daily));
         (keep.weekly, keep.monthly) =
             (it.keep_weekly.unwrap_or(keep.weekly), it.keep_monthly.unwrap_or(keep.monthly));
-        restic::set(cluster, Setup { target, settings, may_exist: it.existing, key }).await
-    }
-}
-
-fn state(record: &Record, now_unix_s: u64) -> &'static str {
-    match record {
-        Record { is_current: false, .. } => "removed",
-        Record { error: Some(_), .. } => "failed",
-        Record { check_error: Some(_), .. } => "unreadable",
-        _ if !record.has_content() => "excluded",
-        _ if record.is_overdue(now_unix_s) => "overdue",
-        Record { is_machine_down: true, .. } => "machine-down",
-        Record { attempts: 1.., .. } => "running",
-        Record { saved_unix_s: None, .. } => "pending",
-        _ => "ok",
+        settings.verify_every_s = it.verify_every.unwrap_or(settings.verify_every_s);
+        let foreign = if it.take_over { Foreign::TakeOver } else { Foreign::Refuse };
+        commands::set(
+            cluster,
+            Setup { target, settings, may_exist: it.existing || it.take_over, key, foreign },
+        )
+        .await
     }
 }
 
 impl Status {
     pub async fn run(self, cluster: &Cluster) -> Result {
-        let overview = restic::overview(cluster).await?;
+        let overview = commands::overview(cluster).await?;
         let Overview { settings, records, now_unix_s, .. } = &overview;
         if self.json {
             return output::json(&overview);
@@ -255,12 +280,29 @@ impl Status {
         let rows = records.iter().map(|(path, it)| {
             let (machine, every) = (format!("{:.8}", it.volume.machine), age(it.every_s));
             let (state, saved, checked) =
-                (state(it, *now_unix_s).into(), ago(it.saved_unix_s), ago(it.checked_unix_s));
-            [it.name().to_owned(), machine, state, saved, every, size(it.size_bytes), checked, path.clone()]
+                (it.state(*now_unix_s).into(), ago(it.protected_unix_s()), ago(it.checked_unix_s));
+            let is_data_only = it.proven_unix_s.is_some() && !it.was_started;
+            let proven = ago(it.proven_unix_s) + if is_data_only { " (files)" } else { "" };
+            [
+                it.name().to_owned(),
+                machine,
+                state,
+                saved,
+                every,
+                size(it.size_bytes),
+                checked,
+                proven,
+                path.clone(),
+            ]
         });
-        output::table(["NAME", "MACHINE", "STATE", "SAVED", "EVERY", "SIZE", "CHECKED", "REPOSITORY"], rows);
+        output::table(
+            ["NAME", "MACHINE", "STATE", "SAVED", "EVERY", "SIZE", "CHECKED", "PROVEN", "REPOSITORY"],
+            rows,
+        );
         for record in records.values().filter(|it| it.is_current) {
-            let errors = [&record.error, &record.check_error, &record.prune_error].into_iter().flatten();
+            let Record { error, check_error, prune_error, drill_error, suspicion, obstacle, .. } = record;
+            let errors = [error, check_error, prune_error, drill_error, suspicion].into_iter().flatten();
+            let errors = errors.chain(obstacle.iter().filter(|_| error.is_none()));
             errors.for_each(|error| say(format!("{}: {error}", record.name())));
         }
         Ok(())
@@ -269,18 +311,18 @@ impl Status {
 
 impl Check {
     pub async fn run(self, cluster: &Cluster) -> Result {
-        restic::maintain(cluster, &self.names, Maintenance::Check).await
+        commands::maintain(cluster, &self.names, Maintenance::Check).await
     }
 }
 
 impl Prune {
     pub async fn run(self, cluster: &Cluster) -> Result {
-        restic::maintain(cluster, &self.names, Maintenance::Prune).await
+        commands::maintain(cluster, &self.names, Maintenance::Prune).await
     }
 }
 
 impl Delete {
     pub async fn run(self, cluster: &Cluster) -> Result {
-        restic::delete(cluster, &self.name, consent(false, self.yes)).await
+        commands::delete(cluster, &self.name, consent(false, self.yes)).await
     }
 }

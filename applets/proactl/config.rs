@@ -5,12 +5,14 @@ use std::os::unix::fs::MetadataExt;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::config::{DEFAULT_TIMEOUT_S, Rollout, resolve};
-use proa_admin_client::{About, Consent, Result, observe};
 use proa_admin_model::config::{
     Change, DEFAULT, Entry, File, MAX_FILES_BYTES, MAX_TIMEOUT_S, UserData, render,
 };
-use proa_admin_model::route::Route;
+use proa_admin_model::routes;
 use proa_fleet_model::service::container::SecretBytes;
+use proa_machine_api::route::{Json, Route};
+use proa_machine_api::{About, Result};
+use proa_machine_client::{Consent, observe};
 use proa_provision_model::{Content, MAX_INPUT_BYTES};
 
 use super::output::{self, all_succeeded, table};
@@ -164,13 +166,13 @@ impl Config {
                 .await
             }
             ConfigCommand::Apply(apply) => apply.run(target).await,
-            ConfigCommand::Confirm(Confirm {}) => end_trial(target, Route::ConfirmConfig).await,
-            ConfigCommand::Revert(Revert {}) => end_trial(target, Route::RevertConfig).await,
+            ConfigCommand::Confirm(Confirm {}) => end_trial(target, routes::CONFIRM_CONFIG).await,
+            ConfigCommand::Revert(Revert {}) => end_trial(target, routes::REVERT_CONFIG).await,
         }
     }
 }
 
-async fn end_trial(target: &Target, route: Route) -> Result {
+async fn end_trial(target: &Target, route: Route<(), Json<()>>) -> Result {
     let (cluster, machines) = target.machines(Scope::One).await?;
     resolve(&cluster, &machines[0], route).await
 }
@@ -244,10 +246,8 @@ impl Apply {
 impl Show {
     async fn run(self, target: &Target) -> Result {
         let (cluster, machines) = target.machines(Scope::AllByDefault).await?;
-        let results = observe::gather(
-            machines.iter().map(|it| cluster.on(it).get::<Vec<Entry>>(Route::Config, "")).collect(),
-        )
-        .await;
+        let results =
+            observe::gather(machines.iter().map(|it| cluster.on(it).get(routes::CONFIG, "")).collect()).await;
         let is_shown = |it: &&Entry| {
             self.prefix
                 .as_ref()

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Cluster, Result, contexts, identity, observe, say};
-use proa_admin_model::context;
+use proa_admin_client::{contexts, diagnosis, identity};
 use proa_base::settings::list;
+use proa_machine_api::{Result, context};
+use proa_machine_client::{Cluster, say};
 
 use super::{output::table, target::Target};
 
@@ -109,7 +110,7 @@ impl Add {
         let old = contexts::load()?.contexts.remove(&self.name).unwrap_or_default();
         let pem = match (&self.key_file, &target.identity) {
             (Some(_), Some(_)) => return Err("specify only one of --identity and --key-file".into()),
-            (Some(path), None) => Some(identity::issue(&proa_net::tls::read_keys(path)?.own)?),
+            (Some(path), None) => Some(identity::issue(&proa_transport::tls::read_keys(path)?.own)?),
             (None, path) => path
                 .as_ref()
                 .or(old.identity.as_ref())
@@ -135,7 +136,7 @@ impl Add {
         let current = contexts::load()?.current.filter(|_| target.endpoints.is_none()).unwrap_or(self.name);
         contexts::switch(&current)?;
         say(format!("The current context is {current}."));
-        if pem.is_none() && observe::open_store(&context).await.is_some() {
+        if pem.is_none() && diagnosis::open_store(&context).await.is_some() {
             eprintln!("warning: this cluster is unauthenticated; run proactl auth enable --key-file key.txt");
         } else if let Err(error) = Cluster::connect(context).await {
             eprintln!("warning: {error}");

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Result, observe, say, unlock};
-use proa_admin_model::encryption::is_uuid;
-use proa_admin_model::status::Report;
-use proa_admin_model::{route::Route, task::Task};
-use proa_net::tls::read_keys;
+use proa_admin_model::{encryption::is_uuid, routes};
+use proa_machine_api::{Result, status::Report, task::Task};
+use proa_machine_client::{observe, say, unlock};
+use proa_transport::tls::read_keys;
 
 use super::output::{self, run_on_all, table};
 use super::target::{Scope, Target};
@@ -82,7 +81,7 @@ impl Disk {
             DiskCommand::RecoveryKey(it) => return it.run(target).await,
         };
         let (cluster, machines) = target.machines(scope).await?;
-        run_on_all(&cluster, &machines, Route::Task, &task).await
+        run_on_all(&cluster, &machines, routes::TASK, &task).await
     }
 }
 

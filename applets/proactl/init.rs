@@ -3,12 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{About, Result, init};
-
-use proa_admin_model::{
-    config::Change,
-    encryption::{Policy, refuse_credentials},
-};
+use proa_admin_client::init;
+use proa_admin_model::config::Change;
+use proa_admin_model::encryption::{Policy, refuse_credentials};
+use proa_machine_api::{About, Result};
 
 use super::target::Target;
 

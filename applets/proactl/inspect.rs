@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Result, dashboard, now_unix_ms, observe, say, support};
+use proa_admin_client::{dashboard, diagnosis, support};
+use proa_admin_model::config::TrialState;
 use proa_admin_model::doctor::{diagnose, unauthenticated};
-use proa_admin_model::{age, config::TrialState, status::Report};
 use proa_base::utc::utc;
+use proa_machine_api::{Result, age, status::Report};
+use proa_machine_client::{now_unix_ms, observe, say};
 
 use super::output::{self, table};
 use super::target::{Scope, Target};
@@ -117,9 +119,9 @@ impl Doctor {
     pub async fn run(self, target: &Target) -> Result<u8> {
         target.reject_selection()?;
         let findings = match target.cluster().await {
-            Ok(cluster) => diagnose(&observe::everything(&cluster).await?),
+            Ok(cluster) => diagnose(&diagnosis::everything(&cluster).await?),
             Err(error) => {
-                vec![unauthenticated(&observe::open_store(&target.context()?.1).await.ok_or(error)?)]
+                vec![unauthenticated(&diagnosis::open_store(&target.context()?.1).await.ok_or(error)?)]
             }
         };
         if self.json {
@@ -140,7 +142,7 @@ impl Doctor {
 impl Audit {
     pub async fn run(self, target: &Target) -> Result {
         let (cluster, machines) = target.machines(Scope::AllByDefault).await?;
-        let (entries, errors) = observe::audit_log(&cluster, &machines).await;
+        let (entries, errors) = diagnosis::audit_log(&cluster, &machines).await;
         match self.json {
             true => output::json(&entries)?,
             false => entries.iter().for_each(|it| {

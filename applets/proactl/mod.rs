@@ -22,9 +22,10 @@ mod volume;
 use std::process::ExitCode;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Consent, Result, power::Shutdown};
-use proa_admin_model::inventory::Selector;
+use proa_admin_client::power::Shutdown;
 use proa_base::usage::Usage;
+use proa_machine_api::{Result, inventory::Selector};
+use proa_machine_client::Consent;
 
 use crate::Applet;
 use target::Target;
@@ -150,6 +151,8 @@ fn usage() -> Usage {
             "proactl backup run shop",
             "proactl backup history shop-db",
             "proactl backup restore shop-db --time 2027-01-31",
+            "proactl backup verify shop-db",
+            "proactl backup accept shop_cache",
             "proactl backup check",
             "proactl backup prune",
             "proactl backup delete shop_cache",

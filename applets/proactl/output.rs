@@ -1,8 +1,9 @@
 //! Tables, JSON, and the output of commands on several machines.
 
-use proa_admin_client::{Cluster, Result, observe, say};
-use proa_admin_model::{inventory::Machine, route::Route};
 use proa_base::text::printable;
+use proa_machine_api::route::{Json, Route, Stream};
+use proa_machine_api::{Result, inventory::Machine};
+use proa_machine_client::{Cluster, observe, say};
 use serde::Serialize;
 
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) {
@@ -49,11 +50,11 @@ pub fn all_succeeded(results: impl IntoIterator<Item = Result>) -> Result {
     last.map_or(Ok(()), Err)
 }
 
-pub async fn run_on_all(
+pub async fn run_on_all<T: Serialize>(
     cluster: &Cluster,
     machines: &[Machine],
-    route: Route,
-    request: &impl Serialize,
+    route: Route<Json<T>, Stream>,
+    request: &T,
 ) -> Result {
     let runs = machines.iter().map(|it| async move {
         exit_status(it, cluster.on(it).run(route, request, printer(it, machines)).await?)

@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal};
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Result, power};
+use proa_admin_client::power;
+use proa_machine_api::Result;
 
 use super::target::{Scope, Target};
 use super::{consent, shutdown};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Result, auth, contexts, rotation};
-use proa_admin_model::context::parse_endpoint;
+use proa_admin_client::{auth, contexts, rotation};
+use proa_machine_api::{Result, context::parse_endpoint};
 
 use super::{consent, target::Target};
 

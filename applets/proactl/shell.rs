@@ -4,11 +4,13 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::wire::{self, MODE_HEADER};
-use proa_admin_client::{About, Peer, Result, observe};
-use proa_admin_model::{inventory, logs::Query, logs::journal_time, route::Route};
+use proa_admin_model::logs::{Query, journal_time};
+use proa_admin_model::routes;
 use proa_base::percent::component;
 use proa_fleet_model::exec::{CONTENT_TYPE, Frame, Start};
+use proa_machine_api::{About, Result, inventory};
+use proa_machine_client::wire::{self, MODE_HEADER};
+use proa_machine_client::{Peer, observe};
 
 use super::output::{all_succeeded, exit_status, printer, run_on_all};
 use super::target::{Scope, Target};
@@ -88,7 +90,7 @@ impl Logs {
         run_on_all(
             &cluster,
             &machines,
-            Route::Logs,
+            routes::LOGS,
             &Query { units, kernel, previous_boot, since, lines, follow },
         )
         .await
@@ -99,7 +101,7 @@ async fn open(peer: Peer<'_>) -> Result<(tokio::sync::mpsc::Sender<Frame>, hyper
     let (sender, body) = exec::input();
     Ok((
         sender,
-        peer.send(peer.request(Route::Exec, "").header("content-type", CONTENT_TYPE), body)
+        peer.send(peer.request(routes::EXEC, "").header("content-type", CONTENT_TYPE), body)
             .await?
             .into_body(),
     ))
@@ -165,7 +167,7 @@ impl Cp {
         };
         let file_name = Path::new(&self.source).file_name().unwrap_or_default();
         if scope == Scope::One {
-            let response = cluster.on(&machines[0]).open(Route::ReadFile, &component(path)).await?;
+            let response = cluster.on(&machines[0]).open(routes::READ_FILE, &component(path)).await?;
             let mode = response
                 .headers()
                 .get(MODE_HEADER)
@@ -182,7 +184,7 @@ impl Cp {
         });
         let uploads = machines.iter().map(|machine| async {
             let (peer, (body, mode)) = (cluster.on(machine), wire::open(self.source.as_ref()).await?);
-            peer.send(peer.request(Route::WriteFile, &path).header(MODE_HEADER, mode), body).await.map(drop)
+            peer.send(peer.request(routes::WRITE_FILE, &path).header(MODE_HEADER, mode), body).await.map(drop)
         });
         all_succeeded(observe::gather(uploads.collect()).await)
     }

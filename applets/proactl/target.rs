@@ -1,11 +1,12 @@
 //! The cluster and the machines that the global flags select.
 
 use proa_admin_client::contexts::{self, variable};
-use proa_admin_client::{Cluster, Result, identity};
-use proa_admin_model::SOCKET;
-use proa_admin_model::context::{Context, parse_endpoint};
-use proa_admin_model::inventory::{Machine, Selector};
-use proa_net::tls::Pass;
+use proa_admin_client::identity;
+use proa_machine_api::context::{Context, parse_endpoint};
+use proa_machine_api::inventory::{Machine, Selector};
+use proa_machine_api::{Result, SOCKET};
+use proa_machine_client::Cluster;
+use proa_transport::tls::Pass;
 
 pub struct Target {
     pub context: Option<String>,

@@ -1,8 +1,9 @@
 //! `proactl trash`.
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Result, volumes::trash};
+use proa_machine_api::Result;
 use proa_volume_model::inventory::size;
+use proa_volume_operations_client::trash;
 use serde_json::json;
 
 use super::target::{Scope, Target};

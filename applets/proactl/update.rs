@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{Result, observe, say, updates};
-use proa_admin_model::{PORT, SOCKET, publish, route::Route, status::reachable, task::Task};
-use proa_net::tls::Pass;
+use proa_admin_client::updates;
+use proa_admin_model::{publish, routes};
+use proa_machine_api::{PORT, Result, SOCKET, status::reachable, task::Task};
+use proa_machine_client::{observe, say};
+use proa_transport::tls::Pass;
 use proa_update_model::omaha::PROA_APP;
 
 use super::consent;
@@ -97,7 +99,7 @@ impl Update {
             UpdateCommand::Status(Status {}) => status(target).await,
             UpdateCommand::Show(Show {}) => {
                 let (cluster, machines) = target.machines(Scope::AllByDefault).await?;
-                run_on_all(&cluster, &machines, Route::Task, &Task::ShowUpdate).await
+                run_on_all(&cluster, &machines, routes::TASK, &Task::ShowUpdate).await
             }
             UpdateCommand::Now(Now { to }) => switch(Task::Update(to)).await,
             UpdateCommand::Rollback(Rollback {}) => switch(Task::RollBack).await,
@@ -150,7 +152,7 @@ impl Publish {
         // The upload checks them again, but only after the confirmation and not in a dry run.
         verify_payloads(&release, &payloads)?;
         let (cluster, version) = (target.cluster().await?, release.version.to_string());
-        cluster.any().call::<()>(Route::VerifyRelease, "", &envelope).await?;
+        cluster.any().call(routes::VERIFY_RELEASE, "", &envelope).await?;
         let reports = observe::all(&cluster).await?;
         let unconfigured = updates::unconfigured(&reports);
         let plan = publish::plan(&version, &self.channel, &cluster.view().await?.rollouts, &reports);

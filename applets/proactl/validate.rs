@@ -3,7 +3,9 @@
 use std::io::Read;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::{About, Result, say};
+use proa_machine_api::{About, Result};
+use proa_machine_client::say;
+
 #[cfg(feature = "machine")]
 use proa_admin_model::config::{Change, render};
 use proa_base::text::printable;

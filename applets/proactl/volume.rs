@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_client::volumes::{self, export, import, operation};
-use proa_admin_client::{Result, say};
-use proa_admin_model::inventory::find;
+use proa_backup_client::{export, import};
+use proa_machine_api::{Result, inventory::find};
+use proa_machine_client::say;
+use proa_volume_operations_client::operation;
 
-use super::backup::consistency;
 use super::target::{Scope, Target};
-use super::{consent, output};
+use super::{backup::consistency, consent, output};
 
 /// Move, export, import and remove volumes.
 #[derive(FromArgs, ArgsInfo)]
@@ -153,12 +153,23 @@ impl Volume {
                 import::run(cluster, &it.path, options, consent(it.dry_run, it.yes)).await
             }
             VolumeCommand::Move(it) => {
-                volumes::relocate(cluster, &it.service, find(machines, &it.to)?, consent(it.dry_run, it.yes))
-                    .await
+                proa_volume_operations_client::relocate(
+                    cluster,
+                    &it.service,
+                    find(machines, &it.to)?,
+                    consent(it.dry_run, it.yes),
+                )
+                .await
             }
             VolumeCommand::Remove(it) => {
                 let selected = target.has_selector().then_some(&machines[..]);
-                volumes::remove(cluster, &it.volume, selected, consent(it.dry_run, it.yes)).await
+                proa_volume_operations_client::remove(
+                    cluster,
+                    &it.volume,
+                    selected,
+                    consent(it.dry_run, it.yes),
+                )
+                .await
             }
             VolumeCommand::Status(Status { json: true }) => output::json(&operation::list(cluster).await?),
             VolumeCommand::Status(Status { json: false }) => {

@@ -1,6 +1,6 @@
 //! Free space of a file system, and the part of it that is reserved for the system.
 
-use std::{ffi::CString, io, mem, os::unix::ffi::OsStrExt as _, path::Path};
+use std::{io, path::Path};
 
 /// The user and group ID that may use ext4's reserved blocks on a machine's `/var` (`resuid=`, `resgid=`).
 ///
@@ -21,6 +21,8 @@ pub struct Usage {
     pub available_bytes: u64,
     /// Free space that members of the group [`RESERVE_ID`] may use, `available_bytes` included.
     pub with_reserve_bytes: u64,
+    /// All inodes; 0 if the file system has no fixed number of them.
+    pub inodes: u64,
     /// Free inodes; `None` if the file system has no fixed number of them.
     pub free_inodes: Option<u64>,
 }
@@ -29,22 +31,15 @@ pub struct Usage {
 ///
 /// # Errors
 /// Those of statvfs(3).
-#[allow(clippy::useless_conversion, reason = "the counts have 32 bits on macOS")]
 pub fn usage(path: &Path) -> io::Result<Usage> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: all zeros is a valid statvfs.
-    let mut stat: libc::statvfs = unsafe { mem::zeroed() };
-    // SAFETY: a C string and a place for the result, both alive during the call.
-    if unsafe { libc::statvfs(path.as_ptr(), &raw mut stat) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let stat = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    let with_reserve = u64::from(stat.f_bfree).saturating_sub(MAX_METADATA_BLOCKS).max(stat.f_bavail.into());
     Ok(Usage {
-        size_bytes: bytes(stat.f_blocks.into()),
-        available_bytes: bytes(stat.f_bavail.into()),
-        with_reserve_bytes: bytes(with_reserve),
-        free_inodes: (stat.f_files > 0).then_some(stat.f_favail.into()),
+        size_bytes: bytes(stat.f_blocks),
+        available_bytes: bytes(stat.f_bavail),
+        with_reserve_bytes: bytes(stat.f_bfree.saturating_sub(MAX_METADATA_BLOCKS).max(stat.f_bavail)),
+        inodes: stat.f_files,
+        free_inodes: (stat.f_files > 0).then_some(stat.f_favail),
     })
 }
 
@@ -57,24 +52,13 @@ pub fn usage(path: &Path) -> io::Result<Usage> {
 /// Those of statvfs(3).
 pub fn usable_bytes(path: &Path) -> io::Result<u64> {
     let usage = usage(path)?;
-    // SAFETY: geteuid(2) has no preconditions.
-    let is_root = unsafe { libc::geteuid() } == 0;
-    Ok(if is_root && groups().contains(&RESERVE_ID) {
-        usage.with_reserve_bytes
-    } else {
-        usage.available_bytes
-    })
+    let has_reserve = rustix::process::geteuid().is_root() && groups().contains(&RESERVE_ID);
+    Ok(if has_reserve { usage.with_reserve_bytes } else { usage.available_bytes })
 }
 
 /// The supplementary groups of this process.
 pub fn groups() -> Vec<u32> {
-    // SAFETY: with a size of 0, getgroups(2) only counts.
-    let count = unsafe { libc::getgroups(0, std::ptr::null_mut()) };
-    let mut groups = vec![0; usize::try_from(count).unwrap_or(0)];
-    // SAFETY: the vector has room for `count` IDs.
-    let count = unsafe { libc::getgroups(count, groups.as_mut_ptr()) };
-    groups.truncate(usize::try_from(count).unwrap_or(0));
-    groups
+    rustix::process::getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect()
 }
 
 #[cfg(test)]

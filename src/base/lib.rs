@@ -3,6 +3,7 @@
 
 pub mod audit;
 pub mod cli;
+pub mod cluster_version;
 pub mod cmdline;
 pub mod copied;
 pub mod disk;

@@ -1,6 +1,6 @@
 //! Percent-encoding for the parts of a URL and for forms.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
 
 /// Everything but the unreserved characters. Source: RFC 3986, section 2.3.
 const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -36,6 +36,17 @@ pub fn go_query(text: &str) -> String {
     text.split(' ').map(component).collect::<Vec<_>>().join("+")
 }
 
+/// Decodes a path or a part of it. Source: RFC 3986, section 2.1.
+///
+/// # Errors
+/// A `%` lacks its two digits, or the result is not UTF-8.
+pub fn decode(text: &str) -> Result<String, String> {
+    let has_digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).nth(1).is_some();
+    let decoded =
+        percent_decode_str(text).decode_utf8().ok().filter(|_| text.split('%').skip(1).all(has_digits));
+    decoded.map(Into::into).ok_or_else(|| format!("{text:?} is not valid percent-encoded UTF-8"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -47,5 +58,13 @@ mod tests {
         assert_eq!(path(text), "aZ0-._~/%20%2B%40%25%3F%23%C3%A9");
         assert_eq!(go_path(text.as_bytes()), "aZ0-._~/%20+@%25%3F%23%C3%A9");
         assert_eq!(go_query(text), "aZ0-._~%2F+%2B%40%25%3F%23%C3%A9");
+    }
+
+    #[test]
+    fn only_complete_escapes_of_utf_8_are_decoded() {
+        assert_eq!(decode("a%2Fb+%c3%a9").as_deref(), Ok("a/b+é"));
+        for text in ["%", "%2", "%zz", "%%41", "%ff"] {
+            assert!(decode(text).is_err(), "{text}");
+        }
     }
 }

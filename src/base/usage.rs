@@ -29,6 +29,8 @@ pub struct Usage {
     pub is_global: bool,
     /// What can be asked of it.
     pub commands: Vec<Self>,
+    /// The headings under which help lists its commands, each with their names. The rest are under "Commands".
+    pub tasks: &'static [(&'static str, &'static str)],
     /// Whether it is of an older way to use the program, which has a page of its own: flags of the
     /// program mean nothing to it.
     pub is_older: bool,

@@ -13,7 +13,7 @@ pub fn set_commit(commit: Option<&'static str>) {
     }
 }
 
-/// The version with its commit, such as `0.1.0 (commit 74cbff3a12bc)`.
+/// The version with its commit, such as `0.2.0 (commit 8045fc4a12bc)`.
 pub fn full() -> String {
     match COMMIT.get() {
         Some(commit) => format!("{} (commit {commit})", env!("CARGO_PKG_VERSION")),

@@ -1,4 +1,6 @@
 //! The top-level directories whose data is stored in `/var`.
+//!
+//! They are shared bind mounts, because systemd refuses to mount below a symbolic link.
 
 use crate::{
     console,
@@ -7,8 +9,7 @@ use crate::{
 };
 use std::{fs, os::unix::fs::symlink, path::Path};
 
-/// Earlier releases have symbolic links to `/var/NAME` here, so a rollback finds the same data.
-/// systemd refuses mount units below a symbolic link.
+/// Each has its data in `/var/NAME`.
 const NAMES: [&str; 4] = ["home", "opt", "root", "srv"];
 
 /// Holds a file for each bind mount. The fstab generator removes those that a mount unit replaces.

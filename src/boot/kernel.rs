@@ -1,17 +1,13 @@
-//! Kernel images and command lines, and the first stage's switch to a kernel without modules. See also [`crate::kexec`].
+//! Kernel images and command lines. See also [`crate::kexec`].
 
-use crate::{cpio, sys};
 use proa_base::cmdline::{self, Word};
 use proa_update_model::boot_record::Refusal;
 use std::{
     fs::{self, File},
-    io::{self, Seek, SeekFrom, Write},
-    os::{fd::AsRawFd, unix::fs::FileExt},
+    io,
+    os::unix::fs::FileExt,
     path::Path,
 };
-
-/// The kernel of a release that has all drivers built in and relies on the first stage to start it.
-pub const KERNEL: &str = "usr/lib/proa/vmlinuz";
 
 /// The word of the command line by which a kernel that we start is told its slot.
 pub const SLOT_WORD: &str = "proa.slot";
@@ -64,22 +60,6 @@ pub fn command_line(ours: &str, words: &[(&str, &str)]) -> String {
     // First, because `--` or an unterminated quote would hide them.
     let added: String = words.iter().map(|(key, value)| format!("{key}={value} ")).collect();
     added + &cmdline::partition(ours.trim(), is_replaced).0
-}
-
-/// Loads a kernel beside the running one, with the running program as its `/init`.
-///
-/// The slot's own program may hang before it has armed the watchdog, which a starting
-/// kernel disarms or feeds without end; this one is known to come as far as that.
-///
-/// # Errors
-/// What the kernel says to one of the steps.
-pub fn load(image: &File, command_line: &str, refusals: &[Refusal]) -> io::Result<()> {
-    let mut archive = sys::memory_file("initramfs")?;
-    let refusals = serde_json::to_vec(refusals).expect("plain data has a JSON form");
-    cpio::write_initramfs(&mut archive, &fs::read("/proc/self/exe")?, &[(REFUSALS.to_owned(), refusals)])?;
-    archive.flush()?;
-    archive.seek(SeekFrom::Start(0))?;
-    sys::kexec_load(image.as_raw_fd(), archive.as_raw_fd(), command_line)
 }
 
 /// What the stage before this kernel could not start; nothing when there was none.

@@ -2,6 +2,9 @@
 //!
 //! The boot partition is never updated, and its first stage knows nothing about a later kernel's modules. So the
 //! release builds its own initramfs. Its first stage then runs again with `proa.slot=`, which spends no second try.
+//!
+//! The kernel is in the library directory, which every first stage verifies before it starts a slot. The watchdog
+//! stays armed across the switch, so even a kernel that hangs before printing anything is rolled back.
 
 mod plan;
 
@@ -93,7 +96,7 @@ fn switch(slots: &Slots, index: usize, record: &BootRecord, words: &[Word]) -> R
     initramfs(&directory, microcode.as_deref(), record)
         .and_then(|archive| sys::kexec_load(image.as_raw_fd(), archive.as_raw_fd(), &line))
         .map_err(cannot("load the slot's kernel"))?;
-    Err(cannot("start the slot's kernel")(sys::start_loaded_kernel()))
+    Err(cannot("start the slot's kernel")(sys::reboot(sys::RebootCommand::Kexec)))
 }
 
 fn initramfs(directory: &Path, microcode: Option<&str>, record: &BootRecord) -> io::Result<File> {

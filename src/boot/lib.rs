@@ -2,6 +2,9 @@
 //!
 //! The kernel starts [`run`] as process 1. It ends by becoming the init of the
 //! chosen root file system, or by saying what is wrong and restarting.
+//!
+//! udev, sshd and systemd-sysctl start only when they have work. Generators and unit conditions decide that, so
+//! they see what provisioning has written.
 
 mod accounts;
 mod address;

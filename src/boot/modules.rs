@@ -2,6 +2,9 @@
 //!
 //! modprobe would add its shared libraries to the initramfs, so `buildroot/kernel.sh` runs it at build time and
 //! saves the results in one index per [`Group`].
+//!
+//! Drivers are loaded one at a time, in the order of `buildroot/modules.txt`. udev loads them in parallel, which
+//! would swap `eth0` and `eth1` at random.
 
 mod index;
 

@@ -1,4 +1,7 @@
 //! The mounts of the initramfs, and leaving it for the real root.
+//!
+//! Everything except `/usr` is writable. A directory in `/var` is overlaid on the slot's root, and the slot's
+//! `/usr` is mounted on top.
 
 use crate::{accounts, sys};
 use std::{

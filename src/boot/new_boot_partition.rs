@@ -1,21 +1,21 @@
 //! The boot partition of a disk that the system is installed on: its files, the new machine's
 //! words for the kernel command line, and its cluster's key.
 
-use crate::{
-    boot_partition::{FILE_SYSTEM, FLAGS, WORDS_FILE},
-    cluster_key,
-    error::{InstallError, file},
-    mounts::{RUN_FOLDER, told},
-    sys,
-};
-use proa_base::{cmdline, text::decode_any};
-use proa_key::Keys;
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io::Write as _,
     path::Path,
-    process::{Command, Stdio},
+    process::Command,
 };
+
+use proa_base::{cmdline, text::decode_any};
+use proa_key::Keys;
+use proa_system::command::{self, WORK_TIMEOUT};
+
+use crate::boot_partition::{FILE_SYSTEM, FLAGS, WORDS_FILE};
+use crate::error::{InstallError, file};
+use crate::mounts::{RUN_FOLDER, told};
+use crate::{cluster_key, sys};
 
 /// Where this machine's own is.
 pub const BOOT: &str = "/boot";
@@ -38,11 +38,7 @@ pub fn make(device: &Path, sector_bytes: u32) -> Result<(), InstallError> {
     let clusters = (CLUSTER_BYTES / sector_bytes).to_string();
     let mut mkfs = Command::new(MKFS);
     mkfs.args(["-n", "ESP", "-S", &sector_bytes.to_string(), "-s", &clusters]).arg(device);
-    let made = mkfs.stdin(Stdio::null()).output().map_err(file("start", Path::new(MKFS)))?;
-    if !made.status.success() {
-        let said = String::from_utf8_lossy(&made.stderr).trim().to_owned();
-        return Err(file("create a file system on", device)(io::Error::other(said)));
-    }
+    command::output(&mut mkfs, WORK_TIMEOUT).map_err(file("create a file system on", device))?;
     with_mounted(device, |folder| copy(Path::new(BOOT), folder))
 }
 

@@ -1,5 +1,9 @@
 //! The cluster's key of a machine that is installed: from where it comes, and that the next
 //! one gets the same.
+//!
+//! The first installation generates the key and saves it on the installation medium. The installer first listens
+//! for a cluster with a different key. It only refuses and never adopts what it hears, because anyone can send a
+//! beacon.
 
 use crate::{
     cluster_key,

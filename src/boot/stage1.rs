@@ -19,8 +19,7 @@ use proa_update_model::{
 };
 use std::{
     convert::Infallible,
-    fs::{self, File},
-    io,
+    fs,
     path::Path,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -46,9 +45,6 @@ pub fn start(began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartE
     open_console();
     let drivers = |group, words: &[Word]| Loader::new(Path::new(INITRAMFS_DIRECTORY), &[group], words);
     drivers(Group::Early, &command_line()).settle();
-    // The kernel's own, before QEMU's words are put behind it: the next kernel
-    // finds those by itself.
-    let line = fs::read_to_string("/proc/cmdline").unwrap_or_default();
     add_words_of_qemu();
     *words = command_line();
 
@@ -59,8 +55,10 @@ pub fn start(began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartE
         watchdog::arm_for_kexec(words);
     }
     let disks = drivers(Group::Boot, words).during(|| find_or_install(words))?;
-    let take_over = arm_watchdog(words);
-    let next_line = chosen.is_none().then(|| kernel::command_line(&line, take_over.as_slice()));
+    // A machine without a watchdog boots all the same.
+    if let Some((device, seconds)) = watchdog::wanted(words) {
+        watchdog::arm_or_report(&device, seconds);
+    }
     let mut why = Vec::new();
     for mut slots in disks {
         mend_and_tell(&mut slots);
@@ -71,7 +69,7 @@ pub fn start(began: Instant, words: &mut Vec<Word>) -> Result<Infallible, StartE
             }
             None => slots.boots(),
         };
-        start_one_of(&mut slots, &boots, next_line.as_deref(), words, began);
+        start_one_of(&mut slots, &boots, words, began);
         let disk = slots.disk().path().display();
         why.extend(slots.explain().iter().map(|line| format!("{disk}: {line}")));
     }
@@ -116,26 +114,14 @@ pub fn mend_and_tell(slots: &mut Slots) {
     }
 }
 
-/// Arms the watchdog; what the kernel after this one is to know of it. A machine
-/// without one boots all the same.
-fn arm_watchdog(words: &[Word]) -> Option<(&'static str, &'static str)> {
-    let (device, seconds) = watchdog::wanted(words)?;
-    watchdog::arm_or_report(&device, seconds).then_some(kernel::TAKE_OVER)
-}
-
-/// Starts the first of these slots that starts; returns when none does. `next_line` is
-/// the command line for a slot's own kernel, `None` when that runs already.
-fn start_one_of(slots: &mut Slots, boots: &[Boot], next_line: Option<&str>, words: &[Word], began: Instant) {
+/// Starts the first of these slots that starts; returns when none does.
+fn start_one_of(slots: &mut Slots, boots: &[Boot], words: &[Word], began: Instant) {
     let mut refusals = kernel::refusals_before();
     for (place, boot) in boots.iter().enumerate() {
         let Err(error) = mount_slot(slots, boot).and_then(|record| {
             // With nothing to fall back to, a slot that is rotten in part is the best there is.
             if place + 1 < boots.len() {
                 watchdog::fed(words, READ_LIMIT, mounts::read_slot)?;
-            }
-            if let Some(line) = next_line {
-                let slot = slots.identity(boot.index)?;
-                start_other_kernel(&kernel::command_line(line, &[(kernel::SLOT_WORD, &slot)]), &refusals)?;
             }
             become_slot(&BootRecord { refusals: refusals.clone(), ..record }, began)
         });
@@ -188,24 +174,6 @@ fn leave_slot() {
     // Where nothing was mounted or made there is nothing to take back.
     let _ = sys::unmount(Path::new(SYSROOT));
     let _ = mapper::remove(MAPPED);
-}
-
-/// Starts the slot's kernel when it is another one than runs; returns when it is
-/// the same, or when the slot has none.
-fn start_other_kernel(line: &str, refusals: &[Refusal]) -> Result<(), StartError> {
-    let path = in_new_root(kernel::KERNEL);
-    let image = match File::open(&path) {
-        Ok(image) => image,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(cannot("read the slot's kernel")(error)),
-    };
-    let release = kernel::release_of(&image).map_err(cannot("read the slot's kernel"))?;
-    if release == kernel::running() {
-        return Ok(());
-    }
-    console::say(format_args!("starting kernel {release}"));
-    kernel::load(&image, line, refusals).map_err(cannot("load the slot's kernel"))?;
-    Err(cannot("start the slot's kernel")(sys::start_loaded_kernel()))
 }
 
 /// Milliseconds since 1970; 0 with a clock that is before that.

@@ -142,7 +142,7 @@ fn check_config_trial() {
         Ok(false) => {}
         Ok(true) => {
             console::say_for_the_log("the new settings were not confirmed; rebooting with the previous ones");
-            console::say(format_args!("cannot reboot: {}", sys::restart()));
+            console::say(format_args!("cannot reboot: {}", sys::reboot(sys::RebootCommand::Restart)));
         }
         Err(error) => console::say_for_the_log(format_args!("unconfirmed settings: {error}")),
     }

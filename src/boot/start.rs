@@ -63,7 +63,7 @@ fn give_up(words: &[Word]) -> ExitCode {
                 "rebooting in {after_seconds} s (set by panic= on the kernel command line)"
             ));
             (0..after_seconds).for_each(|_| wait_a_second());
-            console::say(format_args!("cannot reboot: {}", sys::restart()));
+            console::say(format_args!("cannot reboot: {}", sys::reboot(sys::RebootCommand::Restart)));
         }
         AfterFailure::Wait => {
             console::say("not rebooting, because the kernel command line has panic=0");

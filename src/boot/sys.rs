@@ -1,17 +1,17 @@
 //! The system calls that the standard library has no safe form of.
 
-use std::{
-    ffi::CString,
-    fs::File,
-    io,
-    net::Ipv4Addr,
-    os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
-        unix::ffi::OsStrExt,
-    },
-    path::Path,
-    time::Duration,
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::{ffi::CString, fs::File, io, net::Ipv4Addr, num::NonZero, path::Path, time::Duration};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+pub use rustix::fs::sync;
+use rustix::fs::{
+    Advice, CWD, FileType, MemfdFlags, Mode, fadvise, ioctl_blksszget, makedev, memfd_create, mknodat, statfs,
 };
+use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::net::{AddressFamily, Protocol, SocketFlags, SocketType, socket_with};
+pub use rustix::system::RebootCommand;
 
 fn text(bytes: &[u8]) -> io::Result<CString> {
     CString::new(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a name contains a NUL byte"))
@@ -29,41 +29,29 @@ pub fn mount(
     flags: libc::c_ulong,
     options: &str,
 ) -> io::Result<()> {
-    let source = text(source.as_os_str().as_bytes())?;
-    let target = text(target.as_os_str().as_bytes())?;
-    let kind = text(kind.as_bytes())?;
-    let options = text(options.as_bytes())?;
-    // SAFETY: four zero-terminated strings that outlive the call.
-    let result = unsafe {
-        libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, options.as_ptr().cast())
-    };
-    check(result).map(drop)
+    Ok(rustix::mount::mount(
+        source,
+        target,
+        kind,
+        MountFlags::from_bits_retain(flags as u32),
+        &*text(options.as_bytes())?,
+    )?)
 }
 
 /// Takes the mount at `target` out of sight at once.
 pub fn unmount(target: &Path) -> io::Result<()> {
-    let target = text(target.as_os_str().as_bytes())?;
-    // SAFETY: a zero-terminated string that outlives the call.
-    check(unsafe { libc::umount2(target.as_ptr(), libc::MNT_DETACH) }).map(drop)
+    Ok(rustix::mount::unmount(target, UnmountFlags::DETACH)?)
 }
 
 /// Ends the mount at `target`, with all that it has written; refused while somebody uses it.
 pub fn unmount_now(target: &Path) -> io::Result<()> {
-    let target = text(target.as_os_str().as_bytes())?;
-    // SAFETY: a zero-terminated string that outlives the call.
-    check(unsafe { libc::umount2(target.as_ptr(), 0) }).map(drop)
-}
-
-/// sync(2): what was written to any file system is on its disk.
-pub fn sync() {
-    // SAFETY: it takes nothing and always succeeds.
-    unsafe { libc::sync() }
+    Ok(rustix::mount::unmount(target, UnmountFlags::empty())?)
 }
 
 /// Has the kernel read the file from its disk the next time. Source: `posix_fadvise(2)`.
-pub fn forget(file: &impl AsRawFd) {
-    // SAFETY: of an open file; it is advice, and what it answers changes nothing.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+pub fn forget(file: &impl AsFd) {
+    // It is only advice.
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 
 /// Makes the ext4 that holds the open `folder` so many of its blocks long; nothing when it is.
@@ -76,39 +64,22 @@ pub fn resize_ext4(folder: &impl AsRawFd, blocks: u64) -> io::Result<()> {
 }
 
 /// Makes `file` the standard input, output and error.
-pub fn become_stdio(file: &impl AsRawFd) -> io::Result<()> {
-    for standard in 0..=2 {
-        // SAFETY: dup2 of an open descriptor onto the standard ones, which no
-        // object of this process owns.
-        check(unsafe { libc::dup2(file.as_raw_fd(), standard) })?;
-    }
-    Ok(())
+pub fn become_stdio(file: &impl AsFd) -> io::Result<()> {
+    use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
+    Ok(dup2_stdin(file).and_then(|()| dup2_stdout(file)).and_then(|()| dup2_stderr(file))?)
 }
 
 /// sethostname(2).
 pub fn set_hostname(name: &str) -> io::Result<()> {
-    // SAFETY: the pointer and the length are those of `name`.
-    check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }).map(drop)
+    Ok(rustix::system::sethostname(name.as_bytes())?)
 }
 
-/// Flushes what is written and restarts the machine; returns only on failure.
-pub fn restart() -> io::Error {
-    // SAFETY: neither call takes a pointer.
-    unsafe {
-        libc::sync();
-        libc::reboot(libc::RB_AUTOBOOT);
-    }
-    io::Error::last_os_error()
-}
-
-/// Starts the kernel that [`kexec_load`] loaded; returns only on failure.
-pub fn start_loaded_kernel() -> io::Error {
-    // SAFETY: neither call takes a pointer.
-    unsafe {
-        libc::sync();
-        libc::reboot(libc::RB_KEXEC);
-    }
-    io::Error::last_os_error()
+/// Syncs all file systems, and restarts the machine or starts the kernel of [`kexec_load`]. Returns only on failure.
+pub fn reboot(command: RebootCommand) -> io::Error {
+    sync();
+    rustix::system::reboot(command)
+        .err()
+        .map_or_else(|| io::Error::other("reboot(2) has returned"), Into::into)
 }
 
 /// kexec_file_load(2).
@@ -122,28 +93,20 @@ pub fn kexec_load(kernel: RawFd, initramfs: RawFd, command_line: &str) -> io::Re
 }
 
 /// finit_module(2), for a compressed module.
-pub fn load_module(file: &impl AsRawFd, options: &str) -> io::Result<()> {
+pub fn load_module(file: &impl AsFd, options: &str) -> io::Result<()> {
     /// Source: linux/module.h, `MODULE_INIT_COMPRESSED_FILE`.
     const COMPRESSED: libc::c_int = 4;
-    let options = text(options.as_bytes())?;
-    // SAFETY: an open file and a zero-terminated string that outlives the call.
-    let result =
-        unsafe { libc::syscall(libc::SYS_finit_module, file.as_raw_fd(), options.as_ptr(), COMPRESSED) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    Ok(rustix::system::finit_module(file, &text(options.as_bytes())?, COMPRESSED)?)
 }
 
 /// mknod(2), for a device that only root may open.
 pub fn make_character_device(path: &Path, major: u32, minor: u32) -> io::Result<()> {
-    let path = text(path.as_os_str().as_bytes())?;
-    // SAFETY: a zero-terminated string that outlives the call.
-    check(unsafe { libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o600, libc::makedev(major, minor)) }).map(drop)
+    Ok(mknodat(CWD, path, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, makedev(major, minor))?)
 }
 
 /// A file that is only in memory.
 pub fn memory_file(name: &str) -> io::Result<File> {
-    let name = text(name.as_bytes())?;
-    // SAFETY: a zero-terminated string; a descriptor it returns is ours.
-    unsafe { Ok(File::from_raw_fd(check(libc::memfd_create(name.as_ptr(), libc::MFD_CLOEXEC))?)) }
+    Ok(memfd_create(name, MemfdFlags::CLOEXEC)?.into())
 }
 
 /// Becomes another program in the same process; returns only on failure.
@@ -163,29 +126,17 @@ pub fn become_program(path: &Path, arguments: &[&str]) -> io::Error {
 
 /// What statfs(2) calls the type of the file system at `path`.
 pub fn file_system_magic(path: &Path) -> io::Result<i64> {
-    Ok(file_system(path)?.f_type)
+    Ok(statfs(path)?.f_type)
 }
 
 /// Bytes of a block of the file system at `path`.
 pub fn block_bytes(path: &Path) -> io::Result<u64> {
-    u64::try_from(file_system(path)?.f_bsize).map_err(io::Error::other)
-}
-
-/// statfs(2).
-fn file_system(path: &Path) -> io::Result<libc::statfs> {
-    let path = text(path.as_os_str().as_bytes())?;
-    // SAFETY: all zero is a valid value of this plain structure.
-    let mut told: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: a zero-terminated string and a structure that outlive the call.
-    check(unsafe { libc::statfs(path.as_ptr(), &mut told) })?;
-    Ok(told)
+    u64::try_from(statfs(path)?.f_bsize).map_err(io::Error::other)
 }
 
 /// The logical sector size of a block device.
-pub fn sector_bytes(device: &str) -> io::Result<libc::c_int> {
-    let (device, mut bytes) = (File::open(device)?, 0);
-    // SAFETY: the kernel writes one int.
-    check(unsafe { libc::ioctl(device.as_raw_fd(), libc::BLKSSZGET, &raw mut bytes) }).map(|_| bytes)
+pub fn sector_bytes(device: &str) -> io::Result<u32> {
+    Ok(ioctl_blksszget(File::open(device)?)?)
 }
 
 /// Zeroes a range of a block device.
@@ -212,11 +163,7 @@ impl Interface {
         for (place, byte) in chars.iter_mut().zip(name.bytes()) {
             *place = byte as libc::c_char;
         }
-        // SAFETY: socket takes no pointers; a descriptor it returns is ours.
-        let socket = unsafe {
-            let fd = check(libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0))?;
-            OwnedFd::from_raw_fd(fd)
-        };
+        let socket = socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
         Ok(Self { socket, name: chars })
     }
 
@@ -308,11 +255,8 @@ impl ArpSocket {
     /// Listens on the interface with this number.
     pub fn open(interface_index: i32) -> io::Result<Self> {
         let protocol = (libc::ETH_P_ARP as u16).to_be();
-        // SAFETY: socket takes no pointers; a descriptor it returns is ours.
-        let socket = unsafe {
-            let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC;
-            OwnedFd::from_raw_fd(check(libc::socket(libc::AF_PACKET, kind, protocol.into()))?)
-        };
+        let number = NonZero::new(protocol.into()).map(Protocol::from_raw);
+        let socket = socket_with(AddressFamily::PACKET, SocketType::DGRAM, SocketFlags::CLOEXEC, number)?;
         // SAFETY: all zero is a valid value of this plain structure.
         let mut everybody: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
         everybody.sll_family = libc::AF_PACKET as u16;
@@ -342,15 +286,10 @@ impl ArpSocket {
 
     /// Waits for a packet; its length, or `None` when none came in time.
     pub fn receive(&self, packet: &mut [u8], wait: Duration) -> io::Result<Option<usize>> {
-        let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-        let wait_ms = libc::c_int::try_from(wait.as_millis()).unwrap_or(libc::c_int::MAX);
-        // SAFETY: one pollfd, as the count says.
-        if check(unsafe { libc::poll(&mut poll, 1, wait_ms) })? == 0 {
+        let timeout = Timespec::try_from(wait).map_err(io::Error::other)?;
+        if poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&timeout))? == 0 {
             return Ok(None);
         }
-        let fd = self.socket.as_raw_fd();
-        // SAFETY: writes at most the buffer's length into it.
-        let got = unsafe { libc::recv(fd, packet.as_mut_ptr().cast(), packet.len(), 0) };
-        if got < 0 { Err(io::Error::last_os_error()) } else { Ok(Some(got as usize)) }
+        Ok(Some(rustix::io::read(&self.socket, packet)?))
     }
 }

@@ -273,6 +273,13 @@ const BACKUP: Kind = Short(
             ("file", Required(&Text)),
             ("replaces", ONE_OR_MORE),
         ])),
+        ("verify", Short(
+            |node| {
+                let key = if matches!(node.value, Value::Bool(_)) { "enabled" } else { "command" };
+                Ok(node.as_map().is_none().then(|| node.mapping([(key, node.value.clone())])))
+            },
+            &Object(&[("enabled", Explicit(&Bool)), ("command", Short(short::health_test, &Command))]),
+        )),
     ]),
 );
 

@@ -1,6 +1,9 @@
 //! Machine configuration: kernel parameters and files, their validation, and how a change takes effect.
 //!
 //! A [`Change`] does not depend on where it came from, so any provisioning format can be translated to one.
+//!
+//! Its undo record gives it one boot. Settings stay in `cmdline.txt` and ordinary files, so they survive a
+//! rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -100,7 +100,7 @@ impl Authority {
     }
 
     /// What a machine shows for its programs, which reach the store at this address of it. The
-    /// organizational unit is the stack of a replica, which earlier releases ignore.
+    /// organizational unit is the stack of a replica.
     pub fn program(&self, address: &str, stack: Option<&str>) -> Identity {
         let mut params = lasting();
         if let Some(stack) = stack {

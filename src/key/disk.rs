@@ -3,6 +3,8 @@
 //! A locked machine cannot read its cluster key, so it cannot use TLS. It generates a key pair for each boot, and
 //! shows the fingerprint on its console. The recovery key is encrypted to that pair with ECIES: ephemeral ECDH on
 //! P-256, HKDF-SHA256 and AES-256-GCM.
+//!
+//! Recovery keys derive from the secrets' wrapping key, which machines keep after a rotation.
 
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use rcgen::PublicKeyData as _;

@@ -3,6 +3,8 @@
 //! Machines that have the same key make the same certificate authority of it, byte
 //! for byte, and each issues itself what it shows to the others. So there is nothing to
 //! hand out, to renew or to lose but the key.
+//!
+//! Machine certificates do not expire, because a wrong clock must not lock a machine out. Users' identities do.
 
 mod authority;
 mod cipher;

@@ -116,7 +116,7 @@ fn each_of_proas_own_commands_has_an_example_with_its_own_flags() {
             let page = text(&run(&[&path[..], &["--help"]].concat(), &[]).stdout);
             let (_, examples) =
                 page.split_once("\nExamples:\n").unwrap_or_else(|| panic!("{path:?}: {page}"));
-            if page.contains("\nCommands:\n") {
+            if page.contains(" COMMAND --help' for more") {
                 continue;
             }
             // Flags of the program stand before the command.

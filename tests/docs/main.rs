@@ -11,3 +11,4 @@ mod setup;
 mod shell_blocks;
 mod terms;
 mod tidy;
+mod typed_elsewhere;

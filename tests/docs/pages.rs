@@ -8,8 +8,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::manual::{
     commands::{self, Help},
-    page::pages,
-    settings, statuses,
+    pages, settings, statuses,
 };
 
 /// Fails with everything that was found, a line each.

@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, fs};
 
 use proa_test_support::manual_steps::STEPS;
-use proa_test_support::manual_steps::Step::{By, Given, Typed};
-use proa_test_support::page::{Page, pages, script};
+use proa_test_support::manual_steps::Step::{Given, Typed};
+use proa_test_support::page::{Page, script};
 use proa_test_support::typed;
+
+use crate::manual::pages;
+use crate::typed_elsewhere::TYPED_ELSEWHERE;
 
 /// The blocks of a page with these words.
 fn blocks<'a>(pages: &'a BTreeMap<String, Page>, page: &str, words: &str) -> Vec<&'a String> {
@@ -26,22 +29,19 @@ fn every_shell_block_has_a_test() {
                 script(page, words, replacements);
                 done.extend(blocks(&pages, page, words));
             }
-            By(page, words, file, there) => {
-                let text = fs::read_to_string(file).expect(file);
-                assert!(
-                    text.contains(there),
-                    "{file} does not run {words:?} any more: {there:?} is not in it"
-                );
-                done.extend(blocks(&pages, page, words));
-            }
         }
+    }
+    for (page, words, file, there) in TYPED_ELSEWHERE {
+        let text = fs::read_to_string(file).expect(file);
+        assert!(text.contains(there), "{file} does not run {words:?} any more: {there:?} is not in it");
+        done.extend(blocks(&pages, page, words));
     }
     let manual = pages.values().filter(|page| page.path == "README.md" || page.path.starts_with("docs/"));
     for page in manual {
         for script in &page.scripts {
             assert!(
                 done.contains(&script),
-                "{}: tests/support/manual_steps.rs has no step for:\n{script}",
+                "{}: neither tests/support/manual_steps.rs nor tests/docs/typed_elsewhere.rs has:\n{script}",
                 page.path
             );
         }

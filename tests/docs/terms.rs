@@ -4,7 +4,7 @@ use std::fs;
 
 use proa_base::usage::Usage;
 
-use crate::manual::page::pages;
+use crate::manual::pages;
 
 #[test]
 fn common_search_terms_are_in_headings() {

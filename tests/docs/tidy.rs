@@ -11,48 +11,67 @@ use std::{
 /// pure take data, time and randomness as arguments.
 #[rustfmt::skip]
 const EDGES: &[(&str, &str, Kind, &[&str])] = &[
-    ("src/base",         "proa-base",         Kind::Base, &[]),
-    ("src/etcd/api",     "proa-etcd-api",     Kind::Pure, &["proa-base"]),
-    ("src/etcd/store",   "proa-etcd-store",   Kind::Pure, &["proa-base", "proa-etcd-api"]),
-    ("src/etcd/replica", "proa-etcd-replica", Kind::Pure, &["proa-base"]),
-    ("src/volume/model", "proa-volume-model", Kind::Pure, &["proa-base"]),
-    ("src/volume/executor", "proa-volume-executor", Kind::Io, &["proa-base", "proa-docker-engine", "proa-volume-model"]),
-    ("src/fleet/model",  "proa-fleet-model",  Kind::Pure, &["proa-base", "proa-volume-model"]),
-    ("src/update/model", "proa-update-model", Kind::Pure, &["proa-base"]),
-    ("src/docker/model", "proa-docker-model", Kind::Pure, &["proa-base"]),
-    ("src/compose",      "proa-compose",      Kind::Pure, &["proa-base", "proa-fleet-model", "proa-volume-model"]),
-    ("src/provision/model", "proa-provision-model", Kind::Pure, &["proa-config", "proa-base", "proa-compose", "proa-fleet-model", "proa-key"]),
-    ("src/key",          "proa-key",          Kind::Pure, &[]),
-    ("src/config",       "proa-config",       Kind::Pure, &["proa-base", "proa-key"]),
-    ("src/net",          "proa-net",          Kind::Io,   &["proa-base", "proa-key"]),
-    ("src/etcd/member",  "proa-etcd-member",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
-    ("src/etcd/server",  "proa-etcd-server",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-net"]),
-    ("src/etcd/client",  "proa-etcd-client",  Kind::Io,   &["proa-etcd-api", "proa-key", "proa-net"]),
-    ("src/fleet/client",   "proa-fleet-client",  Kind::Io,   &["proa-base", "proa-etcd-api", "proa-fleet-model", "proa-net"]),
-    ("src/fleet/daemon", "proa-fleet-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-client", "proa-fleet-model", "proa-key", "proa-net", "proa-metrics"]),
-    ("src/network/model",  "proa-network-model",  Kind::Pure, &["proa-fleet-model"]),
-    ("src/network/daemon", "proa-network-daemon", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net", "proa-network-model", "proa-metrics"]),
-    ("src/update/disk",   "proa-update-disk",   Kind::Io,   &["proa-update-model"]),
-    ("src/update/engine", "proa-update-engine", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-update-disk", "proa-update-model", "proa-net", "proa-metrics"]),
-    ("src/update/server", "proa-update-server", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-update-model", "proa-net", "proa-metrics"]),
-    ("src/docker/engine", "proa-docker-engine", Kind::Io,   &["proa-base", "proa-docker-model"]),
-    ("src/container", "proa-fleet-container", Kind::Io, &["proa-base", "proa-docker-engine", "proa-docker-model", "proa-fleet-model", "proa-network-daemon", "proa-volume-model", "proa-volume-executor"]),
-    ("src/boot",         "proa-boot",         Kind::Io,   &["proa-base", "proa-key", "proa-update-disk", "proa-update-model", "proa-config"]),
-    ("src/provision/agent", "proa-provision-agent", Kind::Io, &["proa-config", "proa-base", "proa-boot", "proa-key", "proa-network-model", "proa-provision-model"]),
-    ("src/metrics",      "proa-metrics",       Kind::Io,   &[]),
-    ("src/admin/model",  "proa-admin-model",   Kind::Pure, &["proa-base", "proa-fleet-model", "proa-key", "proa-config", "proa-volume-model"]),
-    ("src/admin/client", "proa-admin-client",  Kind::Io,   &["proa-admin-model", "proa-base", "proa-compose", "proa-etcd-api", "proa-etcd-store", "proa-fleet-client", "proa-fleet-model", "proa-key", "proa-net", "proa-volume-model"]),
-    ("src/admin/daemon", "proa-admin-daemon",  Kind::Io,   &["proa-admin-client", "proa-admin-model", "proa-base", "proa-provision-agent", "proa-boot", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-metrics", "proa-net", "proa-network-daemon", "proa-network-model", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-volume-model", "proa-volume-executor"]),
-    ("qemu",             "proa-qemu",         Kind::Io,   &["proa-base"]),
-    ("release",          "proa-release",      Kind::Io,   &["proa-base", "proa-update-model"]),
-    ("applets",          "proa-applets",      Kind::Io,   &["proa-base", "proa-provision-agent", "proa-boot", "proa-compose", "proa-provision-model", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-client", "proa-fleet-container", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-net", "proa-network-daemon", "proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-metrics", "proa-volume-model"]),
-    ("tests/bench/fleet", "proa-bench-fleet", Kind::Io,   &["proa-admin-model", "proa-etcd-client", "proa-fleet-daemon", "proa-fleet-model", "proa-key", "proa-net", "proa-network-model", "proa-test-ports", "proa-update-engine", "proa-update-model"]),
-    ("tests/bench/store", "proa-bench",       Kind::Io,   &["proa-etcd-client", "proa-test-ports"]),
-    ("tests/mutation",   "proa-test-mutation", Kind::Io,  &[]),
-    ("tests/ports",      "proa-test-ports",   Kind::Io,   &[]),
-    ("tests/runner",     "proa-test-runner",  Kind::Io,   &["proa-qemu"]),
-    ("tests/support",    "proa-test-support", Kind::Io,   &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-net", "proa-qemu", "proa-release", "proa-test-ports", "proa-update-disk", "proa-update-model"]),
-    (".",                "proa",              Kind::Io,   &["proa-applets"]),
+    ("applets",                      "proa-applets",                  Kind::Io,     &["proa-admin-client", "proa-admin-daemon", "proa-admin-model", "proa-backup-client", "proa-backup-model", "proa-base", "proa-boot", "proa-compose", "proa-docker-engine", "proa-docker-model", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-client", "proa-fleet-daemon", "proa-fleet-model", "proa-fleet-registry", "proa-image-client", "proa-image-model", "proa-image-store", "proa-key", "proa-machine-api", "proa-machine-client", "proa-metrics", "proa-network-client", "proa-network-daemon", "proa-podman-executor", "proa-provision-agent", "proa-provision-model", "proa-supervisor", "proa-transport", "proa-update-disk", "proa-update-engine", "proa-update-model", "proa-update-server", "proa-volume-model", "proa-volume-operations-client", "proa-worker"]),
+    ("qemu",                         "proa-qemu",                     Kind::Io,     &["proa-base"]),
+    ("release",                      "proa-release",                  Kind::Io,     &["proa-base", "proa-update-model"]),
+    ("src/admin/client",             "proa-admin-client",             Kind::Io,     &["proa-admin-model", "proa-backup-client", "proa-backup-model", "proa-base", "proa-fleet-client", "proa-fleet-model", "proa-key", "proa-machine-api", "proa-machine-client", "proa-transport", "proa-volume-model", "proa-volume-operations-client"]),
+    ("src/admin/daemon",             "proa-admin-daemon",             Kind::Daemon, &["proa-admin-client", "proa-admin-model", "proa-backup-agent", "proa-base", "proa-boot", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-server", "proa-fleet-model", "proa-fleet-registry", "proa-image-agent", "proa-key", "proa-machine-api", "proa-machine-client", "proa-machine-host", "proa-metrics", "proa-network-client", "proa-network-model", "proa-provision-agent", "proa-system", "proa-transport", "proa-update-engine", "proa-update-model", "proa-update-server"]),
+    ("src/admin/model",              "proa-admin-model",              Kind::Pure,   &["proa-backup-model", "proa-base", "proa-config", "proa-fleet-model", "proa-image-model", "proa-key", "proa-machine-api", "proa-volume-model", "proa-volume-operations-model"]),
+    ("src/backup/agent",             "proa-backup-agent",             Kind::Io,     &["proa-backup-model", "proa-base", "proa-config", "proa-etcd-api", "proa-etcd-member", "proa-fleet-model", "proa-fleet-registry", "proa-image-agent", "proa-image-store", "proa-key", "proa-machine-api", "proa-machine-client", "proa-machine-host", "proa-transport", "proa-volume-executor", "proa-volume-model", "proa-volume-operations-agent"]),
+    ("src/backup/client",            "proa-backup-client",            Kind::Io,     &["proa-backup-model", "proa-base", "proa-config", "proa-etcd-api", "proa-etcd-store", "proa-fleet-model", "proa-image-model", "proa-key", "proa-machine-api", "proa-machine-client", "proa-volume-model", "proa-volume-operations-client", "proa-volume-operations-model"]),
+    ("src/backup/model",             "proa-backup-model",             Kind::Pure,   &["proa-base", "proa-fleet-model", "proa-image-model", "proa-machine-api", "proa-volume-model", "proa-volume-operations-model"]),
+    ("src/base",                     "proa-base",                     Kind::Base,   &[]),
+    ("src/boot",                     "proa-boot",                     Kind::Io,     &["proa-base", "proa-config", "proa-key", "proa-system", "proa-update-disk", "proa-update-model"]),
+    ("src/compose",                  "proa-compose",                  Kind::Pure,   &["proa-base", "proa-fleet-model", "proa-volume-model"]),
+    ("src/config",                   "proa-config",                   Kind::Pure,   &["proa-base", "proa-key"]),
+    ("src/docker/engine",            "proa-docker-engine",            Kind::Daemon, &["proa-base", "proa-docker-model", "proa-podman-executor", "proa-podman-model", "proa-system"]),
+    ("src/docker/model",             "proa-docker-model",             Kind::Pure,   &["proa-base"]),
+    ("src/etcd/api",                 "proa-etcd-api",                 Kind::Pure,   &["proa-base"]),
+    ("src/etcd/client",              "proa-etcd-client",              Kind::Io,     &["proa-etcd-api", "proa-key", "proa-transport"]),
+    ("src/etcd/member",              "proa-etcd-member",              Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-transport"]),
+    ("src/etcd/replica",             "proa-etcd-replica",             Kind::Pure,   &["proa-base"]),
+    ("src/etcd/server",              "proa-etcd-server",              Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-transport"]),
+    ("src/etcd/store",               "proa-etcd-store",               Kind::Pure,   &["proa-base", "proa-etcd-api"]),
+    ("src/fleet/client",             "proa-fleet-client",             Kind::Io,     &["proa-base", "proa-etcd-api", "proa-fleet-model", "proa-transport"]),
+    ("src/fleet/daemon",             "proa-fleet-daemon",             Kind::Daemon, &["proa-base", "proa-etcd-client", "proa-fleet-client", "proa-fleet-model", "proa-fleet-registry", "proa-key", "proa-metrics", "proa-transport"]),
+    ("src/fleet/model",              "proa-fleet-model",              Kind::Pure,   &["proa-base", "proa-volume-model"]),
+    ("src/fleet/registry",           "proa-fleet-registry",           Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-transport"]),
+    ("src/image/agent",              "proa-image-agent",              Kind::Io,     &["proa-base", "proa-fleet-model", "proa-fleet-registry", "proa-image-model", "proa-image-store", "proa-machine-api", "proa-machine-client", "proa-machine-host", "proa-metrics", "proa-transport", "proa-volume-model"]),
+    ("src/image/client",             "proa-image-client",             Kind::Io,     &["proa-base", "proa-compose", "proa-fleet-model", "proa-machine-api", "proa-volume-model"]),
+    ("src/image/model",              "proa-image-model",              Kind::Pure,   &["proa-base", "proa-fleet-model", "proa-machine-api"]),
+    ("src/image/store",              "proa-image-store",              Kind::Io,     &["proa-base", "proa-fleet-model", "proa-image-model", "proa-podman-executor", "proa-podman-model", "proa-volume-model"]),
+    ("src/key",                      "proa-key",                      Kind::Pure,   &[]),
+    ("src/machine/api",              "proa-machine-api",              Kind::Pure,   &["proa-base", "proa-config", "proa-fleet-model", "proa-key", "proa-volume-model"]),
+    ("src/machine/client",           "proa-machine-client",           Kind::Io,     &["proa-base", "proa-config", "proa-fleet-client", "proa-fleet-model", "proa-key", "proa-machine-api", "proa-transport"]),
+    ("src/machine/host",             "proa-machine-host",             Kind::Io,     &["proa-base", "proa-config", "proa-etcd-client", "proa-fleet-model", "proa-fleet-registry", "proa-key", "proa-machine-api", "proa-machine-client", "proa-system", "proa-transport"]),
+    ("src/metrics",                  "proa-metrics",                  Kind::Io,     &[]),
+    ("src/network/client",           "proa-network-client",           Kind::Io,     &["proa-base", "proa-fleet-model", "proa-fleet-registry", "proa-network-model"]),
+    ("src/network/daemon",           "proa-network-daemon",           Kind::Daemon, &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-fleet-registry", "proa-key", "proa-metrics", "proa-network-client", "proa-network-model", "proa-system", "proa-transport"]),
+    ("src/network/model",            "proa-network-model",            Kind::Pure,   &["proa-fleet-model"]),
+    ("src/podman/executor",          "proa-podman-executor",          Kind::Io,     &["proa-base", "proa-podman-model", "proa-system"]),
+    ("src/podman/model",             "proa-podman-model",             Kind::Pure,   &[]),
+    ("src/provision/agent",          "proa-provision-agent",          Kind::Io,     &["proa-base", "proa-boot", "proa-config", "proa-key", "proa-network-model", "proa-provision-model", "proa-system"]),
+    ("src/provision/model",          "proa-provision-model",          Kind::Pure,   &["proa-base", "proa-compose", "proa-config", "proa-fleet-model", "proa-key"]),
+    ("src/supervisor",               "proa-supervisor",               Kind::Daemon, &["proa-base", "proa-docker-model", "proa-fleet-model", "proa-image-store", "proa-network-client", "proa-podman-executor", "proa-podman-model", "proa-system", "proa-volume-executor", "proa-volume-model"]),
+    ("src/system",                   "proa-system",                   Kind::Io,     &[]),
+    ("src/transport",                "proa-transport",                Kind::Io,     &["proa-base", "proa-key"]),
+    ("src/update/disk",              "proa-update-disk",              Kind::Io,     &["proa-update-model"]),
+    ("src/update/engine",            "proa-update-engine",            Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-metrics", "proa-system", "proa-transport", "proa-update-disk", "proa-update-model"]),
+    ("src/update/model",             "proa-update-model",             Kind::Pure,   &["proa-base"]),
+    ("src/update/server",            "proa-update-server",            Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-metrics", "proa-transport", "proa-update-model"]),
+    ("src/volume-operations/agent",  "proa-volume-operations-agent",  Kind::Io,     &["proa-base", "proa-fleet-model", "proa-fleet-registry", "proa-machine-api", "proa-machine-client", "proa-machine-host", "proa-volume-executor", "proa-volume-model", "proa-volume-operations-model"]),
+    ("src/volume-operations/client", "proa-volume-operations-client", Kind::Io,     &["proa-base", "proa-fleet-model", "proa-machine-api", "proa-machine-client", "proa-volume-model", "proa-volume-operations-model"]),
+    ("src/volume-operations/model",  "proa-volume-operations-model",  Kind::Pure,   &["proa-machine-api", "proa-volume-model"]),
+    ("src/volume/executor",          "proa-volume-executor",          Kind::Io,     &["proa-base", "proa-podman-executor", "proa-system", "proa-volume-model"]),
+    ("src/volume/model",             "proa-volume-model",             Kind::Pure,   &["proa-base"]),
+    ("src/worker",                   "proa-worker",                   Kind::Daemon, &["proa-backup-agent", "proa-backup-model", "proa-base", "proa-image-agent", "proa-image-model", "proa-machine-api", "proa-machine-client", "proa-machine-host", "proa-metrics", "proa-transport", "proa-volume-executor", "proa-volume-operations-agent", "proa-volume-operations-model"]),
+    ("tests/bench/fleet",            "proa-bench-fleet",              Kind::Io,     &["proa-etcd-client", "proa-fleet-daemon", "proa-fleet-model", "proa-fleet-registry", "proa-key", "proa-machine-api", "proa-network-model", "proa-test-ports", "proa-transport", "proa-update-engine", "proa-update-model"]),
+    ("tests/bench/store",            "proa-bench",                    Kind::Io,     &["proa-etcd-client", "proa-test-ports"]),
+    ("tests/mutation",               "proa-test-mutation",            Kind::Io,     &[]),
+    ("tests/ports",                  "proa-test-ports",               Kind::Io,     &[]),
+    ("tests/runner",                 "proa-test-runner",              Kind::Io,     &["proa-qemu"]),
+    ("tests/support",                "proa-test-support",             Kind::Io,     &["proa-etcd-api", "proa-etcd-client", "proa-key", "proa-qemu", "proa-release", "proa-test-ports", "proa-update-disk", "proa-update-model"]),
+    (".",                            "proa",                          Kind::Io,     &["proa-applets"]),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,6 +79,8 @@ enum Kind {
     Base,
     Pure,
     Io,
+    /// A program that runs by itself. Only `applets` imports it.
+    Daemon,
 }
 
 /// Crates that do I/O; a pure crate imports none of them.
@@ -78,7 +99,7 @@ const IO_PATHS: &[&str] = &[
 ];
 
 /// What looks a host's name up in the C library, which finds nothing in our binary
-/// (`src/names.rs`), or may: `proa_net::host` does it instead.
+/// (`src/names.rs`), or may: `proa_transport::host` does it instead.
 const LOOKUPS: &[&str] = &[
     "lookup_host((",
     "to_socket_addrs",
@@ -91,7 +112,7 @@ const LOOKUPS: &[&str] = &[
 ];
 
 /// Who gives them addresses, and no names.
-const DIALERS: [&str; 2] = ["src/net/host.rs", "src/net/names.rs"];
+const DIALERS: [&str; 2] = ["src/transport/host.rs", "src/transport/names.rs"];
 
 /// The longest a source file may be without a reason in its `//!`.
 const MOST_LINES: usize = 500;
@@ -145,7 +166,8 @@ fn crates_import_only_what_the_design_allows() {
 }
 
 /// The directories of `src`, lowest first.
-const LAYERS: &str = "base key metrics config net etcd docker volume fleet network container compose update boot provision admin";
+const LAYERS: &str = "base key metrics config system transport etcd podman docker volume fleet network compose machine image \
+                      supervisor volume-operations backup worker update boot provision admin";
 
 #[test]
 fn no_import_runs_upwards_between_directories() {
@@ -156,6 +178,18 @@ fn no_import_runs_upwards_between_directories() {
     for (dir, name, _, allowed) in EDGES.iter().filter(|(dir, ..)| layer(dir).is_some()) {
         for (other, import, ..) in EDGES.iter().filter(|(_, name, ..)| allowed.contains(name)) {
             assert!(layer(other).is_some() && layer(other) <= layer(dir), "{name} must not import {import}");
+        }
+    }
+}
+
+#[test]
+fn no_daemon_is_a_library() {
+    for (directory, daemon, kind, _) in EDGES {
+        assert!(*kind == Kind::Daemon || !directory.ends_with("/daemon"), "{daemon} is a daemon");
+        for (_, name, ..) in
+            EDGES.iter().filter(|(dir, .., allowed)| dir.starts_with("src/") && allowed.contains(daemon))
+        {
+            assert!(*kind != Kind::Daemon, "{name} must not import {daemon}; extract what it needs");
         }
     }
 }
@@ -173,12 +207,30 @@ fn only_the_volume_executor_touches_application_data() {
         "STACKS_DIRECTORY",
     ];
     let importers = EDGES.iter().filter(|(.., allowed)| allowed.contains(&"proa-volume-executor"));
-    assert_eq!(importers.map(|(dir, ..)| *dir).collect::<Vec<_>>(), ["src/container", "src/admin/daemon"]);
+    assert_eq!(
+        importers.map(|(dir, ..)| *dir).collect::<Vec<_>>(),
+        ["src/backup/agent", "src/supervisor", "src/volume-operations/agent", "src/worker"]
+    );
     // `docker` passes the user's own commands on to podman.
-    let is_checked =
-        |dir: &str| ["src/admin", "src/fleet", "src/network", "applets"].iter().any(|it| dir.starts_with(it));
-    for path in
-        EDGES.iter().filter(|it| it.2 == Kind::Io && is_checked(it.0)).flat_map(|it| sources(Path::new(it.0)))
+    let is_checked = |dir: &str| {
+        [
+            "src/admin",
+            "src/backup",
+            "src/fleet",
+            "src/image",
+            "src/machine",
+            "src/network",
+            "src/volume-operations",
+            "src/worker",
+            "applets",
+        ]
+        .iter()
+        .any(|it| dir.starts_with(it))
+    };
+    for path in EDGES
+        .iter()
+        .filter(|it| it.2 != Kind::Pure && is_checked(it.0))
+        .flat_map(|it| sources(Path::new(it.0)))
     {
         let text = fs::read_to_string(&path).expect("a source file");
         assert_eq!(MEANS.iter().find(|it| text.contains(**it)), None, "{}", path.display());
@@ -239,7 +291,7 @@ fn hosts_are_looked_up_in_one_place() {
         let text = fs::read_to_string(&path).expect("a source file");
         let product = text.split("#[cfg(test)]").next().unwrap_or("");
         for banned in LOOKUPS {
-            assert!(!product.contains(banned), "{} names {banned}; use proa_net::host", path.display());
+            assert!(!product.contains(banned), "{} names {banned}; use proa_transport::host", path.display());
         }
     }
 }
@@ -286,4 +338,18 @@ fn no_program_contains_the_path_of_its_clone() {
             path.display()
         );
     }
+}
+
+#[test]
+fn make_quick_has_an_area_for_every_directory() {
+    let areas = |paths: &str| {
+        let script = format!("{paths} | tests/quick.sh --areas");
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().expect("sh");
+        String::from_utf8_lossy(if output.status.success() { &output.stdout } else { &output.stderr })
+            .into_owned()
+    };
+    let all = "access admin boot containers docs fleet formats network package store update volumes ";
+    assert_eq!(areas("git ls-files").replace('\n', " "), all);
+    assert_eq!(areas("echo src/admin/daemon/serve.rs"), "admin\n");
+    assert!(areas("echo src/new/lib.rs").contains("src/new/lib.rs has no area"));
 }

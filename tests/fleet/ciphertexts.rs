@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use proa_fleet_daemon::{Vault, config::Config, store::Store};
 use proa_fleet_model::txn::Txn;
+use proa_fleet_registry::{config::Config, secrets::Vault, store::Store};
 use proa_test_support::fleet;
 
 #[tokio::test]

@@ -76,7 +76,7 @@ fn unreported<'a>(node: &'a Node, warnings: &[String]) -> Vec<&'a Position> {
 fn check_directory(directory: &Path) -> usize {
     let mut keys = 0;
     for path in files(directory) {
-        let bytes = fs::read(&path).unwrap();
+        let bytes = fs::read(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
         let result = warnings(&bytes);
         println!(
             "{}: {}",

@@ -19,7 +19,7 @@ use proa_provision_model::{Config, Diagnostic, Loaded, Loader, Remote};
 const PROGRAMS: [&Program; 4] = [
     &proa_base::machine::MACHINE,
     &proa_etcd_server::settings::PROGRAM,
-    &proa_fleet_daemon::config::PROGRAM,
+    &proa_fleet_registry::config::PROGRAM,
     &proa_update_engine::settings::PROGRAM,
 ];
 

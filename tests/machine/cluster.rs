@@ -10,13 +10,13 @@ use proa_etcd_client::{
     api::etcdserverpb::{PutRequest, RangeRequest},
     prefix_range,
 };
-use proa_qemu::{Accel, Cluster, Fleet, Image, Outside, machine::CONTAINERS_MEMORY_MIB};
-use proa_test_support::prerequisites::{has_image, image_dir};
+use proa_qemu::{Image, Outside, machine::CONTAINERS_MEMORY_MIB};
+use proa_test_support::{emulated::Emulated, prerequisites::has_image};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write as _},
     net::TcpStream,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     sync::{
         Arc,
@@ -29,116 +29,59 @@ use std::{
 /// The promise: three machines are listed this soon after power-on, emulated on 2 cores.
 const LISTED_WITHIN: Duration = Duration::from_secs(90);
 
-/// Longer than any other step takes on a busy host.
-const PATIENCE: Duration = Duration::from_secs(240);
-
 /// The longest that the store may refuse writes when a machine dies: an election under
 /// emulation (3 to 6 s) and a client's request that runs into its deadline before it.
 const LONGEST_GAP: Duration = Duration::from_secs(30);
 
 const UNIT: &str = "page.service";
 
-/// Asks until there is an answer.
-fn wait_for<T>(what: &str, within: Duration, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        match ask() {
-            Ok(answer) => return answer,
-            Err(why) if start.elapsed() > within => panic!("{what}: not within {within:?}: {why}"),
-            Err(_) => thread::sleep(Duration::from_millis(250)),
-        }
+fn boot() -> Emulated {
+    let parameters = "etcd.nonsense=1 update.nonsense=1";
+    Emulated::new(tempfile::tempdir().unwrap(), 3, parameters, Outside::Closed)
+        .power_on(Some(CONTAINERS_MEMORY_MIB))
+}
+
+fn wait_for_three(bench: &Emulated, machine: usize) {
+    let fleet = bench.fleet(machine);
+    bench.wait_for("three machines listed", || match fleet.machines()? {
+        lines if lines.len() == 3 => Ok(()),
+        lines => Err(format!("listed: {lines:?}")),
+    });
+}
+
+/// Waits until the unit runs on a machine other than `not`, and returns that one.
+fn wait_for_unit(bench: &Emulated, ask: usize, not: Option<usize>) -> usize {
+    let fleet = bench.fleet(ask);
+    bench.wait_for("the unit runs", || {
+        let line = fleet.unit(UNIT)?.ok_or("not listed")?;
+        let words: Vec<_> = line.split_whitespace().collect();
+        let [_, machine, "active", "running"] = words[..] else { return Err(line) };
+        let number = bench.number_of(&machine[..8]);
+        if Some(number) == not { Err(line) } else { Ok(number) }
+    })
+}
+
+/// What Debian's etcdctl prints about one machine's member.
+fn etcdctl(bench: &Emulated, machine: usize, arguments: &[&str]) -> Result<String, String> {
+    let endpoint = format!("--endpoints=127.0.0.1:{}", bench.cluster.machines[machine].etcd_port());
+    let mut command = Command::new("/usr/bin/etcdctl");
+    command.env_clear().env("ETCDCTL_API", "3").arg(endpoint).args(arguments);
+    let output = command.output().expect("the package etcd-client is installed");
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
     }
 }
 
-/// One line of what happened when, for whoever reads the log of CI.
-fn note(start: Instant, what: &str) {
-    println!("{:6.1} s  {what}", start.elapsed().as_secs_f64());
-}
-
-/// The cluster under test with what the host uses to talk to it.
-struct Bench {
-    cluster: Cluster,
-    proa: PathBuf,
-    start: Instant,
-    // Last: the machines end before their disks go.
-    _dir: tempfile::TempDir,
-}
-
-impl Bench {
-    fn boot() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let image_dir = image_dir();
-        let image = Image::open(Path::new(&image_dir)).unwrap_or_else(|error| panic!("{error}"));
-        let proa = proa_test_support::etcd::proa();
-        let accel = Accel::find(&image, dir.path()).unwrap();
-        let mut cluster =
-            Cluster::new(&image, accel, 3, "etcd.nonsense=1 update.nonsense=1", Outside::Closed, dir.path())
-                .unwrap();
-        cluster.machines.iter_mut().for_each(|machine| machine.give_memory(CONTAINERS_MEMORY_MIB));
-        let start = Instant::now();
-        cluster.power_on().unwrap_or_else(|error| panic!("{error}"));
-        note(start, &format!("power on, {}", accel.name()));
-        Self { cluster, proa, start, _dir: dir }
-    }
-
-    /// fleetctl towards one machine.
-    fn fleet(&self, machine: usize) -> Fleet {
-        Fleet {
-            proa: self.proa.clone(),
-            endpoint: self.cluster.machines[machine].fleet_endpoint(),
-            identity: None,
-        }
-    }
-
-    fn wait_for_three(&self, machine: usize, within: Duration) {
-        let fleet = self.fleet(machine);
-        wait_for("three machines listed", within, || match fleet.machines()? {
-            lines if lines.len() == 3 => Ok(()),
-            lines => Err(format!("listed: {lines:?}")),
-        });
-    }
-
-    /// The number of the machine whose id starts with `short`, by what its console said.
-    fn number_of(&self, short: &str) -> usize {
-        let said = |text: &str| text.contains(&format!("machine {short}"));
-        let found = self.cluster.machines.iter().position(|machine| said(&machine.serial_text()));
-        found.unwrap_or_else(|| panic!("no console named a machine {short}..."))
-    }
-
-    /// Waits until the unit runs on a machine other than `not`, and returns that one.
-    fn wait_for_unit(&self, ask: usize, not: Option<usize>) -> usize {
-        let fleet = self.fleet(ask);
-        wait_for("the unit runs", PATIENCE, || {
-            let line = fleet.unit(UNIT)?.ok_or("not listed")?;
-            let words: Vec<_> = line.split_whitespace().collect();
-            let [_, machine, "active", "running"] = words[..] else { return Err(line) };
-            let number = self.number_of(&machine[..8]);
-            if Some(number) == not { Err(line) } else { Ok(number) }
-        })
-    }
-
-    /// What Debian's etcdctl prints about one machine's member.
-    fn etcdctl(&self, machine: usize, arguments: &[&str]) -> Result<String, String> {
-        let endpoint = format!("--endpoints=127.0.0.1:{}", self.cluster.machines[machine].etcd_port());
-        let mut command = Command::new("/usr/bin/etcdctl");
-        command.env_clear().env("ETCDCTL_API", "3").arg(endpoint).args(arguments);
-        let output = command.output().expect("the package etcd-client is installed");
-        match output.status.success() {
-            true => Ok(String::from_utf8(output.stdout).unwrap()),
-            false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-        }
-    }
-
-    /// The three lines of `member list`, in a fixed order, once every member has told its
-    /// name: it does so when it serves, which may be after its fleetd is listed.
-    fn members(&self, machine: usize) -> BTreeSet<String> {
-        wait_for("three started members", PATIENCE, || {
-            let list = self.etcdctl(machine, &["member", "list"])?;
-            let members: BTreeSet<_> = list.lines().map(str::to_owned).collect();
-            let started = members.iter().filter(|member| member.contains(", started,")).count();
-            if (members.len(), started) == (3, 3) { Ok(members) } else { Err(list) }
-        })
-    }
+/// The three lines of `member list`, in a fixed order, once every member has told its
+/// name: it does so when it serves, which may be after its fleetd is listed.
+fn members(bench: &Emulated, machine: usize) -> BTreeSet<String> {
+    bench.wait_for("three started members", || {
+        let list = etcdctl(bench, machine, &["member", "list"])?;
+        let members: BTreeSet<_> = list.lines().map(str::to_owned).collect();
+        let started = members.iter().filter(|member| member.contains(", started,")).count();
+        if (members.len(), started) == (3, 3) { Ok(members) } else { Err(list) }
+    })
 }
 
 /// What a writer saw.
@@ -197,12 +140,12 @@ async fn write(endpoints: &[String], stop: &AtomicBool) -> Written {
 }
 
 /// Every key below `journey/`, read through one member.
-fn read_all(endpoint: String) -> BTreeMap<String, String> {
+fn read_all(bench: &Emulated, machine: usize) -> BTreeMap<String, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let client = Client::connect(&[endpoint]).unwrap();
+    let client = Client::connect(&[bench.cluster.machines[machine].etcd_endpoint()]).unwrap();
     let (key, range_end) = prefix_range(b"journey/");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let answer = wait_for("reading every key", PATIENCE, || {
+    let answer = bench.wait_for("reading every key", || {
         let request =
             RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
         runtime.block_on(client.range(request)).map_err(|error| error.to_string())
@@ -217,7 +160,7 @@ fn kernel_memory_kib(console: &str) -> u64 {
     digits.and_then(|digits| digits.parse().ok()).expect("the kernel tells its memory")
 }
 
-fn check_consoles(bench: &Bench) {
+fn check_consoles(bench: &Emulated) {
     for machine in &bench.cluster.machines {
         let console = machine.serial_text();
         let name = machine.name();
@@ -235,23 +178,23 @@ fn check_consoles(bench: &Bench) {
     assert_eq!(CONTAINERS_MEMORY_MIB, 512);
 }
 
-fn start_unit(bench: &Bench) -> usize {
+fn start_unit(bench: &Emulated) -> usize {
     let file = "tests/machine/page.service";
-    wait_for("the unit is started", PATIENCE, || bench.fleet(0).ask(&["start", "--no-block", file]));
-    let runs_on = bench.wait_for_unit(0, None);
-    note(bench.start, &format!("{UNIT} runs on machine-{}", runs_on + 1));
-    let journal = wait_for("its journal", PATIENCE, || {
+    bench.wait_for("the unit is started", || bench.fleet(0).ask(&["start", "--no-block", file]));
+    let runs_on = wait_for_unit(bench, 0, None);
+    bench.note(&format!("{UNIT} runs on machine-{}", runs_on + 1));
+    let journal = bench.wait_for("its journal", || {
         let text = bench.fleet(0).ask(&["journal", "--lines=50", UNIT])?;
         if text.contains("hello from proa-") { Ok(text) } else { Err(text) }
     });
-    note(bench.start, &format!("its journal is read: {} lines", journal.lines().count()));
+    bench.note(&format!("its journal is read: {} lines", journal.lines().count()));
     runs_on
 }
 
 /// The page that the unit's container serves on `machine`, read through a port of this host.
-fn read_page(bench: &Bench, machine: usize) {
+fn read_page(bench: &Emulated, machine: usize) {
     let port = bench.cluster.machines[machine].unit_port();
-    let page = wait_for("the page", PATIENCE, || {
+    let page = bench.wait_for("the page", || {
         let told = |error: std::io::Error| error.to_string();
         let mut page = String::new();
         let mut connection = TcpStream::connect(("127.0.0.1", port)).map_err(told)?;
@@ -260,22 +203,19 @@ fn read_page(bench: &Bench, machine: usize) {
         connection.read_to_string(&mut page).map_err(told)?;
         if page.contains("Hello from a container on proa-") { Ok(page) } else { Err(page) }
     });
-    note(
-        bench.start,
-        &format!("machine-{} serves: {}", machine + 1, page.lines().last().unwrap_or_default()),
-    );
+    bench.note(&format!("machine-{} serves: {}", machine + 1, page.lines().last().unwrap_or_default()));
 }
 
 /// The member on `machine` is healthy and has applied what the others have.
-fn wait_for_member(bench: &Bench, machine: usize, other: usize) {
-    wait_for("the member is healthy", PATIENCE, || bench.etcdctl(machine, &["endpoint", "health"]));
+fn wait_for_member(bench: &Emulated, machine: usize, other: usize) {
+    bench.wait_for("the member is healthy", || etcdctl(bench, machine, &["endpoint", "health"]));
     let revision = |machine: usize| -> Result<u64, String> {
-        let status = bench.etcdctl(machine, &["endpoint", "status", "--write-out=json"])?;
+        let status = etcdctl(bench, machine, &["endpoint", "status", "--write-out=json"])?;
         let status: serde_json::Value = serde_json::from_str(&status).map_err(|error| error.to_string())?;
         status[0]["Status"]["header"]["revision"].as_u64().ok_or_else(|| status.to_string())
     };
-    let goal = wait_for("a revision", PATIENCE, || revision(other));
-    wait_for("the member has caught up", PATIENCE, || match revision(machine)? {
+    let goal = bench.wait_for("a revision", || revision(other));
+    bench.wait_for("the member has caught up", || match revision(machine)? {
         at if at >= goal => Ok(()),
         at => Err(format!("at revision {at} of {goal}")),
     });
@@ -287,9 +227,9 @@ fn a_cluster_boots_runs_a_unit_and_survives_a_machine() {
     if !has_image() {
         return;
     }
-    let mut bench = Bench::boot();
-    bench.wait_for_three(0, PATIENCE);
-    note(bench.start, "three machines are listed");
+    let mut bench = boot();
+    wait_for_three(&bench, 0);
+    bench.note("three machines are listed");
     if bench.start.elapsed() > LISTED_WITHIN {
         println!("         on an idle host of 2 cores that takes less than {LISTED_WITHIN:?}");
     }
@@ -297,32 +237,32 @@ fn a_cluster_boots_runs_a_unit_and_survives_a_machine() {
     let victim = start_unit(&bench);
     read_page(&bench, victim);
     let (a, b) = ((victim + 1) % 3, (victim + 2) % 3);
-    let members = bench.members(a);
+    let before = members(&bench, a);
 
     let survivors = [a, b].map(|number| bench.cluster.machines[number].etcd_endpoint());
     let writer = Writer::start(survivors.to_vec());
     bench.cluster.machines[victim].power_off();
-    note(bench.start, &format!("machine-{} lost power", victim + 1));
-    let heir = bench.wait_for_unit(a, Some(victim));
-    note(bench.start, &format!("{UNIT} runs on machine-{}", heir + 1));
+    bench.note(&format!("machine-{} lost power", victim + 1));
+    let heir = wait_for_unit(&bench, a, Some(victim));
+    bench.note(&format!("{UNIT} runs on machine-{}", heir + 1));
     read_page(&bench, heir);
 
     bench.cluster.machines[victim].power_on().unwrap();
-    bench.wait_for_three(a, PATIENCE);
-    note(bench.start, &format!("machine-{} is back and listed", victim + 1));
+    wait_for_three(&bench, a);
+    bench.note(&format!("machine-{} is back and listed", victim + 1));
     wait_for_member(&bench, victim, a);
-    assert_eq!(bench.members(victim), members, "the same members as before");
-    note(bench.start, "its member is healthy and has caught up");
+    assert_eq!(members(&bench, victim), before, "the same members as before");
+    bench.note("its member is healthy and has caught up");
 
     let written = writer.finish();
     let count = written.acknowledged.len();
-    note(bench.start, &format!("{count} writes, at most {:?} apart", written.longest_gap));
+    bench.note(&format!("{count} writes, at most {:?} apart", written.longest_gap));
     assert!(count > 0 && written.longest_gap <= LONGEST_GAP, "the store did not take writes all the while");
-    let stored = read_all(bench.cluster.machines[victim].etcd_endpoint());
+    let stored = read_all(&bench, victim);
     for (key, value) in &written.acknowledged {
         assert_eq!(stored.get(key), Some(value), "the acknowledged write of {key}");
     }
-    note(bench.start, "every acknowledged write is there");
+    bench.note("every acknowledged write is there");
 
     let processes: Vec<_> = bench.cluster.machines.iter().filter_map(|machine| machine.pid()).collect();
     assert_eq!(processes.len(), 3);

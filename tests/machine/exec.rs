@@ -2,8 +2,8 @@
 
 use std::io::{BufRead, BufReader, Write};
 
-use proa_fleet_container::terminal;
 use proa_fleet_model::unit_file::UnitFile;
+use proa_system::terminal;
 use proa_test_support::place::said;
 use proa_test_support::userland::{Cluster, FLEET_PORT, Machine};
 use serde_json::json;

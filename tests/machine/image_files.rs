@@ -76,13 +76,10 @@ fn every_driver_of_the_last_release_remains() {
             |line: &str| line.split(".ko").next().unwrap().rsplit('/').next().unwrap().replace('-', "_");
         list.lines().map(name).collect()
     };
-    let old = names(output(
-        &format!(r#"unsquashfs -o {offset} -cat "$0" 'usr/lib/modules/*/modules.builtin'"#),
-        &disk,
-    ));
+    let lists = "'usr/lib/x86_64-linux-gnu/kernel/modules/*/modules.'{builtin,dep}";
+    let old = names(output(&format!(r#"unsquashfs -o {offset} -cat "$0" {lists}"#), &disk));
+    assert!(old.contains("wireguard") && old.contains("virtio_blk"), "{old:?}");
     let modules = fs::canonicalize(image_dir().join("root/usr/lib/modules")).unwrap();
     let new = names(output(r#"cat "$0"/*/modules.{builtin,dep}"#, &modules));
-    // /proc/config.gz; the console, for which efifb is built in; and EDAC counters for errors that APEI logs.
-    let replaced = ["configs", "drm", "drm_kms_helper", "drm_shmem_helper", "ghes_edac", "simpledrm"];
-    assert_eq!(old.difference(&new).collect::<Vec<_>>(), replaced);
+    assert_eq!(old.difference(&new).next(), None);
 }

@@ -3,27 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proa_admin_daemon::settings::PROGRAM as PROAD;
-use proa_admin_model::route::{Access, ROUTES};
 use proa_base::settings::Program;
 use proa_etcd_server::settings::PROGRAM as ETCD;
-use proa_fleet_daemon::config::PROGRAM as FLEET;
+use proa_fleet_registry::config::PROGRAM as FLEET;
+use proa_machine_api::route::Access;
 use proa_network_daemon::config::PROGRAM as NETD;
 use proa_qemu::{Accel, Image};
-use proa_update_engine::settings::PROGRAM as UPDATE;
-use proa_update_server::config::PROGRAM as OMAHA;
-
 use proa_test_support::console::{Machine as Virtual, stick};
-use proa_test_support::etcd::wait_for;
 use proa_test_support::place::{Place, said, text};
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
 use proa_test_support::requests::{self, strangers_get_nothing};
-use proa_test_support::sockets;
-use proa_test_support::userland::Machine;
+use proa_test_support::{etcd::wait_for, sockets, userland::Machine};
+use proa_update_engine::settings::PROGRAM as UPDATE;
+use proa_update_server::config::PROGRAM as OMAHA;
 
 /// Every setting that has a program listen, and the port with which the test has it do so where others
 /// reach it.
 const PORTS: [(&Program, &str, u16); 10] = [
-    (&PROAD, "listen", proa_admin_model::PORT),
+    (&PROAD, "listen", proa_machine_api::PORT),
     (&ETCD, "listen-client-urls", 2379),
     (&ETCD, "listen-client-http-urls", 2383),
     (&ETCD, "listen-metrics-urls", 2381),
@@ -219,12 +216,12 @@ fn every_route_of_the_machine_api_checks_the_role(place: &Place, machine: &Machi
             2,
             by,
             method,
-            &format!("https://10.99.0.1:{}{path}", proa_admin_model::PORT),
+            &format!("https://10.99.0.1:{}{path}", proa_machine_api::PORT),
             None,
         )
     };
     let mut readable = Vec::new();
-    for route in ROUTES {
+    for route in proa_admin_model::routes::all() {
         let methods = if route.method == "*" {
             vec!["GET", "PUT", "POST", "PATCH", "DELETE"]
         } else {
@@ -251,7 +248,7 @@ fn every_route_of_the_machine_api_checks_the_role(place: &Place, machine: &Machi
         }
     }
     let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /metrics /v1/backup-status /v1/disk /v1/trash /v1/images /v1/images/builder /v1/alerts /fleet/v1/secrets";
-    assert_eq!(readable.join(" "), expected);
+    assert_eq!(BTreeSet::from_iter(readable), expected.split(' ').map(str::to_owned).collect());
     assert!(ask(&operator, "GET", "/v1/files/%2Fvar%2Flib%2Fproa%2Fkey").contains(key));
     // Not even while the other ports accept clients without a key.
     machine.ask(&format!("echo {key},open >/var/lib/proa/key; systemctl restart proad"));

@@ -1,7 +1,7 @@
 //! Machines of the built image, in QEMU or in namespaces.
 //!
-//! `PROA_IMAGE_DIR` is the directory of the image (default: `build`). `tests/plan.txt` has the
-//! CPU share of each test, and the stages of `make prove` that run the ignored ones.
+//! `PROA_IMAGE_DIR` is the directory of the image (default: `build/quick`). `tests/plan.txt` has the
+//! CPU share of each test, and the stages that run the ignored ones.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -34,10 +34,12 @@ mod provisioning;
 mod readiness;
 mod release_typed;
 mod replicas;
+mod rollout;
 mod script_unit;
 mod service_network;
 mod services;
 mod services_benchmark;
+mod site;
 mod soak;
 mod ssh;
 mod stacks;

@@ -7,7 +7,7 @@ use std::{fs, process::Command, time::Instant};
 use proa_qemu::{Accel, Image};
 use proa_test_support::console::{Machine, stick};
 use proa_test_support::manual_steps::STEPS;
-use proa_test_support::manual_steps::Step::{By, Given, Typed};
+use proa_test_support::manual_steps::Step::{Given, Typed};
 use proa_test_support::prerequisites::{has_image, image_dir};
 use proa_test_support::{etcd, page::script};
 
@@ -35,7 +35,6 @@ fn what_the_manual_says_is_typed_as_it_stands() {
         let script = match step {
             Given(script) => (*script).to_owned(),
             Typed(page, words, others) => script(page, words, others),
-            By(..) => continue,
         };
         println!("{:6.1} s  {}", begun.elapsed().as_secs_f64(), script.trim_end());
         if script.contains("systemctl reboot") {

@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use proa_test_support::debian_image::Image;
+use proa_test_support::prerequisites::skip;
 use proa_test_support::{namespaces, operator::Operator, place::Enough, place::Place, userland::Machine};
 
-use crate::backups::{Site, setting};
+use crate::{backups::setting, site::Site};
 
 const EXAMPLE: &str = "docs/examples/sqlite";
 const OVERRIDE: &str = "services:
@@ -52,7 +53,7 @@ const HISTORIES: [(&str, usize, &str); 3] = [
 const SETTLE: &str = "fleetctl uncordon 00000001 00000002 00000003
     for it in $(fleetctl list-services --no-legend | grep -o '^preview[0-9]*'); do fleetctl down $it; done
     fleetctl up --timeout 30s; curl -fsS -m 5 -d probe http://10.99.0.1:8000/; echo ' settled'";
-const DAEMONS: [&str; 5] = ["etcd", "fleetd", "netd", "proad", "locksmithd"];
+const DAEMONS: [&str; 6] = ["etcd", "fleetd", "netd", "proad", "proad-worker", "locksmithd"];
 const FAULT: Duration = Duration::from_secs(15);
 /// Caches fill up for 20 minutes. A shorter run cannot tell that from a leak.
 const GROWTH_MINUTES: u64 = 60;
@@ -207,15 +208,32 @@ fn medians_by_quarter(values: &[u64]) -> [u64; 4] {
 }
 
 #[test]
+#[ignore = "long: make prove STAGES=services"]
+fn no_write_is_lost() {
+    soak(setting("PROA_SOAK_MINUTES", 10) as u64);
+}
+
+#[test]
 #[ignore = "long: make soak"]
-fn no_write_is_lost_and_no_daemon_keeps_growing() {
-    let image = Image::of_example(EXAMPLE);
-    let Some(mut site) = Site::start(3) else { return };
-    let (seed, minutes) = (setting("PROA_SEED", 1) as u64, setting("PROA_SOAK_MINUTES", 20) as u64);
+fn no_daemon_keeps_growing() {
+    let minutes = setting("PROA_SOAK_MINUTES", GROWTH_MINUTES as usize) as u64;
+    let Some(mut samples) = soak(minutes) else { return };
+    if minutes < GROWTH_MINUTES {
+        return skip(&format!("a run of {GROWTH_MINUTES} minutes; this one has checked only the writes"));
+    }
+    samples.retain(|(_, noise), values| keeps_growing(medians_by_quarter(values), *noise));
+    assert!(samples.is_empty(), "these keep growing: {:?}", samples.keys());
+}
+
+/// Checks that no write is lost, and returns the values of each [`sample`]. `None` if it has not run in this process.
+fn soak(minutes: u64) -> Option<BTreeMap<(String, u64), Vec<u64>>> {
+    let (image, seed) = (Image::of_example(EXAMPLE), setting("PROA_SEED", 1) as u64);
+    let mut site = Site::start_on_lossy_disks(3)?;
     println!("PROA_SEED={seed}");
     let Site { machines, operator, place, .. } = &mut site;
     let (operator, mut random) = (&*operator, Rng::with_seed(seed));
     machines.iter().for_each(|machine| image.import(machine, "notes"));
+    machines.iter().for_each(|machine| drop(machine.ask("sync -f /var")));
     namespaces::run(&format!("cp {EXAMPLE}/* '{}'", operator.home.display()));
     operator.write("compose.override.yaml", OVERRIDE);
     operator.write("preview.yaml", PREVIEW);
@@ -257,7 +275,7 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
                 threads.spawn(|| run_command(operator, &format!("N={round} TO=0000000{to}; {command}")));
                 inject_fault(machines, place, &mut random);
             });
-            operator.wait_for("echo healthy=$(proactl status | grep -c ' healthy$')", &["healthy=3"]);
+            operator.wait_until_healthy(3);
             operator.wait_for(SETTLE, &[" settled"]);
             for writer in &writers {
                 writer.verify(operator);
@@ -278,9 +296,5 @@ for row in sqlite3.connect('/data/notes.db', timeout=30).execute('select * from 
     println!("{}", machines[0].ask(kinds));
     samples.iter().for_each(|((name, _), values)| println!("{name}: {:?}", medians_by_quarter(values)));
     assert_eq!(machines[0].ask(&identify), processes, "a daemon of the first machine has restarted");
-    if minutes < GROWTH_MINUTES {
-        return println!("growth is checked only in a run of {GROWTH_MINUTES} minutes");
-    }
-    samples.retain(|(_, noise), values| keeps_growing(medians_by_quarter(values), *noise));
-    assert!(samples.is_empty(), "these keep growing: {:?}", samples.keys());
+    Some(samples)
 }

@@ -3,7 +3,7 @@
 //!
 //! How long writes stand still is held to a time: for a host that does nothing else.
 //!
-//! `PROA_IMAGE_DIR` names the folder of the image (build), `PROA_BIN` the binary whose
+//! `PROA_IMAGE_DIR` names the folder of the image, `PROA_BIN` the binary whose
 //! commands serve and ask, `PROA_BAD_RELEASES` the bad releases to try, by the names
 //! of tests/releases (or `kernels`, `userlands` or `all`).
 

@@ -30,9 +30,9 @@ fn a_machine_of_the_last_release_updates_and_rolls_back() {
 
 #[test]
 #[ignore = "long: make prove"]
-fn a_machine_of_74cbff3_updates_and_rolls_back() {
+fn a_machine_of_e98032c_updates_and_rolls_back() {
     // On what seems to be a physical machine, the new initramfs starts with microcode.
-    update_and_roll_back("74cbff3", &format!("-bios {UEFI} -cpu {},hypervisor=off", Accel::Tcg.cpu()));
+    update_and_roll_back("e98032c", &format!("-bios {UEFI} -cpu {},hypervisor=off", Accel::Tcg.cpu()));
 }
 
 #[test]
@@ -80,10 +80,18 @@ fn update_and_roll_back(commit: &str, hardware: &str) {
     };
     machine.run(&has_started(1));
 
-    let publisher = Publisher::start(dir.path()).sign_with(&released.join("keys"));
+    let (mut publisher, mut boots) = (Publisher::start(dir.path()).sign_with(&released.join("keys")), 1);
+    // A machine of 0.1.0 installs 0.2.0 first, and then trusts that image's keys.
+    let latest = if commit == released::LATEST { None } else { released::unpack(released::LATEST) };
+    if let Some(latest) = &latest {
+        publisher.publish_released(latest.path(), released::LATEST_VERSION);
+        own_update::update_to(&mut machine, &publisher, released::LATEST_VERSION, "");
+        (publisher, boots) = (publisher.sign_with(&latest.path().join("keys")), 2);
+        machine.run(&has_started(boots));
+    }
     publisher.publish(&image_dir(), own_update::NEXT, None);
     update(&mut machine, &publisher, "");
-    machine.run(&has_started(2));
+    machine.run(&has_started(boots + 1));
     assert_eq!(machine.run(state).0, before);
     machine.run_all(
         "modinfo wireguard | grep vermagic; dmesg | grep 'heap alloc:on'; ip link add test type wireguard",
@@ -94,11 +102,15 @@ fn update_and_roll_back(commit: &str, hardware: &str) {
     let (printed, status) = machine.run("update_engine_client -rollback");
     assert_eq!(status, 0, "{printed}");
     machine.restart("systemctl reboot");
-    let value = machine.run(&has_started(3)).0;
+    let value = machine.run(&has_started(boots + 2)).0;
     assert!(value.ends_with("\n2"), "{value}");
     assert_eq!(machine.run(state).0, before);
     let (slots, _) = machine.run("slotctl show");
-    assert!(slots.lines().any(|row| row.starts_with("A ") && row.contains("running")), "{slots}");
+    assert!(
+        slots.lines().any(|row| row.contains(released::LATEST_VERSION) && row.contains("running")),
+        "{slots}\n{}",
+        machine.run("journalctl -o cat | grep -i 'init:\\|slot\\|kexec' | tail -n 40").0
+    );
 }
 
 /// In 2001 no certificate of today is good yet.

@@ -19,13 +19,13 @@ fn a_bad_release_is_rolled_back_and_not_tried_again() {
 }
 
 #[test]
-#[ignore = "long: make prove"]
+#[ignore = "long: make nightly STAGES=bad-releases"]
 fn a_good_release_stays_and_a_bad_kernel_is_rolled_back() {
     update_and_roll_back("kernels");
 }
 
 #[test]
-#[ignore = "long: make prove"]
+#[ignore = "long: make nightly STAGES=bad-releases"]
 fn a_good_release_stays_and_a_bad_userland_is_rolled_back() {
     update_and_roll_back("userlands");
 }

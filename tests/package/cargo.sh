@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 . tests/package/manual.sh
 
 # What apt installs there is on this machine by buildroot/setup.sh.
-commands=$(block 'cargo install' | sed -e '/^sudo apt /d' -e "s,URL,file://$PWD,")
+commands=$(block 'cargo install' docs/package.md | sed -e '/^sudo apt /d' -e "s,URL,file://$PWD,")
 ROCKSDB_LIB_DIR=$(buildroot/rocksdb.sh)
 export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 

@@ -100,7 +100,7 @@ set_up_checkout() {
     for name in cargo-cache rocksdb jemalloc debian kernel; do stub $name </dev/null; done
     stub demo-images <<<'echo ~/demo'
     stub progress <<'END'
-[ "$1" = programs ] || exit 0
+[ "$1" = release ] || exit 0
 touch ~/built
 printf '#!/bin/sh\necho "proa version %s (commit %s)"\n' "${BINARY_VERSION:-0.2.0}" "$PROA_COMMIT" >~/proa
 install -D ~/proa target/x86_64-unknown-linux-gnu/release/proa

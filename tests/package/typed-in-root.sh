@@ -17,6 +17,7 @@ sudo DEBIAN_FRONTEND=noninteractive apt-get -qq install etcd-client >/dev/null
 [ "$(bash -c 'readlink -f "$(command -v etcdctl)"')" = /usr/bin/etcdctl ]
 [ "$(bash -c '. ~/manual/names; command -v etcdctl')" = /usr/lib/proa/bin/etcdctl ]
 
+[ -e ~/manual/archive ] || exit 0
 echo "== typing: the archive"
 sudo apt-get -qq remove proa >/dev/null
 cd build

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Types the commands of docs/package.md as they stand there, in a fresh Debian that has
-# build/proa.deb and build/proa.tar.zst: typed.sh [SUITE...], trixie and bookworm unless named.
+# build/proa.deb and build/proa.tar.zst: typed.sh [--archive] [SUITE...], trixie and bookworm unless named.
+# With --archive, the archive boots a second cluster.
 #
 # apt installs QEMU with the package, and `proa cluster` boots its machines. They are emulated,
 # for there is no /dev/kvm in that Debian.
@@ -10,6 +11,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 cd "$here/../.."
 . buildroot/apt.sh
 . tests/package/manual.sh
+with_archive=
+if [ "${1:-}" = --archive ]; then with_archive=yes && shift; fi
 [ $# -gt 0 ] || set -- trixie bookworm
 
 work=$(mktemp -d)
@@ -20,11 +23,11 @@ cp build/proa.{deb,tar.zst} "$reader/build"
 cp "$here"/{prompt,typed-set-up,typed-in-root}.sh "$reader"
 (cd build && sha256sum proa.img) >"$reader/image.sha256"
 
-block 'apt install ./build/proa.deb' >"$reader/manual/package"
-block 'tar -xf' >"$reader/manual/archive"
-block '/usr/lib/proa/bin:' >"$reader/manual/names"
+block 'apt install ./build/proa.deb' docs/package.md >"$reader/manual/package"
+[ -z "$with_archive" ] || block 'tar -xf' docs/package.md >"$reader/manual/archive"
+block '/usr/lib/proa/bin:' docs/package.md >"$reader/manual/names"
 # The reader's stick is a file.
-block 'dd of=' | sed 's,/dev/STICK,proa.img,' >"$reader/manual/stick"
+block 'dd of=' docs/package.md | sed 's,/dev/STICK,proa.img,' >"$reader/manual/stick"
 
 # apt does as on any Debian, and the reader says yes.
 options=(--aptopt='APT::Install-Recommends "true"' --aptopt='APT::Get::Assume-Yes "true"')

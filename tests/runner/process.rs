@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::plan::{Job, Test};
+use crate::plan::{Job, Test, Work};
 
 /// The exit status of timeout(1) after the deadline.
 const TIMED_OUT: i32 = 124;
@@ -18,14 +18,16 @@ pub fn list_tests(messages: &str) -> io::Result<Vec<Test>> {
     let mut tests = Vec::new();
     for line in messages.lines() {
         let message: Value = serde_json::from_str(line)?;
-        let fields = [&message["executable"], &message["target"]["name"], &message["manifest_path"]];
-        let [Some(program), Some(target), Some(manifest)] = fields.map(Value::as_str) else { continue };
+        let fields = ["/executable", "/target/name", "/target/src_path", "/manifest_path"];
+        let fields = fields.map(|field| message.pointer(field)?.as_str());
+        let [Some(program), Some(target), Some(crate_root), Some(manifest)] = fields else { continue };
         if message["profile"]["test"] == true {
             let ignored = list(program, &["--ignored"])?;
             tests.extend(list(program, &[])?.iter().map(|path| Test {
                 id: format!("{target}::{path}"),
                 program: program.to_owned(),
                 directory: Path::new(manifest).with_file_name(""),
+                crate_root: crate_root.into(),
                 is_ignored: ignored.contains(path),
             }));
         }
@@ -35,11 +37,7 @@ pub fn list_tests(messages: &str) -> io::Result<Vec<Test>> {
 }
 
 fn list(program: &str, flags: &[&str]) -> io::Result<Vec<String>> {
-    let output = Command::new(program).args(["--list", "--format=terse"]).args(flags).output()?;
-    if !output.status.success() {
-        return Err(io::Error::other(format!("cannot list the tests of {program}: {}", output.status)));
-    }
-    let text = String::from_utf8_lossy(&output.stdout);
+    let text = output(Command::new(program).args(["--list", "--format=terse"]).args(flags))?;
     Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }
 
@@ -60,7 +58,28 @@ pub struct Outcome {
     pub output: String,
 }
 
-/// Runs a job with additional `variables`. Its process group ends after `timeout_s`, or when the runner exits.
+/// Appends env(1) with `variables` and the job's program to a command, and sets its directory.
+pub fn append_job(command: &mut Command, job: &Job, variables: &[String]) {
+    command.arg("env").args(variables);
+    match &job.work {
+        Work::Script(script) => command.args(["bash", "-euo", "pipefail", "-c", script]),
+        Work::Test(test) => command
+            .args([&test.program, "--exact", test.path(), "--include-ignored", "--nocapture"])
+            .current_dir(&test.directory),
+    };
+}
+
+/// The output of a command that must succeed. Its errors go to the terminal.
+pub fn output(command: &mut Command) -> io::Result<String> {
+    let output = command.stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        let words = Vec::from_iter([command.get_program()].into_iter().chain(command.get_args()));
+        return Err(io::Error::other(format!("{}: {}", words.join(" ".as_ref()).display(), output.status)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs a job with `variables`. Its process group ends after `timeout_s`, or when the runner exits.
 pub fn run(job: &Job, variables: &[String], timeout_s: u64, log: &Path) -> io::Result<Outcome> {
     let (start, file) = (Instant::now(), File::create(log)?);
     let mut command = Command::new("setpriv");
@@ -74,8 +93,8 @@ pub fn run(job: &Job, variables: &[String], timeout_s: u64, log: &Path) -> io::R
         }
     }
     command.args(["timeout", "--kill-after=10", &timeout_s.to_string()]);
-    command.args(["nice", "-n", if job.cpu_percent == 0 { "19" } else { "0" }, "env"]);
-    command.args(variables).args(&job.command).current_dir(&job.directory);
+    command.args(["nice", "-n", if job.cpu_percent == 0 { "19" } else { "0" }]);
+    append_job(&mut command, job, variables);
     let pid = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?.id();
     // SAFETY: all zero is a valid value of this plain structure.
     let (mut status, mut usage) = (0, unsafe { std::mem::zeroed::<libc::rusage>() });
@@ -117,8 +136,7 @@ mod tests {
             ("kill -9 $$", 60, Verdict::Failed),
             ("sleep 60", 1, Verdict::Timeout),
         ] {
-            let command = ["sh", "-c", script].map(str::to_owned).into();
-            let job = Job { command, directory: ".".into(), ..Job::default() };
+            let job = Job::new(Work::Script(script.into()));
             assert_eq!(run(&job, &["A=1".into()], timeout_s, log.path())?.verdict, want, "{script}");
         }
         Ok(())

@@ -47,7 +47,7 @@ mod tests {
         let jobs = [(40, 1), (40, 2), (150, 8), (100, 9), (400, 3)].map(|(cpu_percent, expected_s)| Job {
             cpu_percent,
             expected_s,
-            ..Job::default()
+            ..Job::new(crate::plan::Work::Script(String::new()))
         });
         let mut queue = Queue::new(jobs.iter().collect(), 200);
         for (rank, want) in [&[3][..], &[9, 2], &[8], &[1], &[]].into_iter().enumerate() {

@@ -7,11 +7,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use proa_net::tls::{ClientTls, TlsFiles};
 use proa_test_support::etcd::{PATIENCE, free_url, wait_for};
-use proa_test_support::pki;
-use proa_test_support::pki::Ca;
+use proa_test_support::pki::{self, Ca};
 use proa_test_support::process::{Process, etcdctl};
+use proa_transport::tls::{ClientTls, TlsFiles};
 
 fn secure(url: &str) -> String {
     url.replace("http://", "https://")

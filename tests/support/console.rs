@@ -140,6 +140,11 @@ impl Machine {
         }
     }
 
+    /// Consumes and returns what the console has shown so far.
+    pub fn take_output(&self) -> String {
+        std::mem::take(&mut self.said.lock().unwrap())
+    }
+
     /// The first of `wanted` that the console has shown or shows within `timeout`. Nothing is consumed.
     pub fn hear_any<'a>(&self, wanted: &[&'a str], timeout: Duration) -> Option<&'a str> {
         let deadline = Instant::now() + timeout;

@@ -34,3 +34,8 @@ fn serve() -> SocketAddr {
     registry::serve(&listener, &images).unwrap();
     listener.local_addr().unwrap()
 }
+
+/// The counter on the demo's page. The page has none while the database is unavailable.
+pub fn visits(page: &str) -> Option<usize> {
+    page.split_once("Visits: ")?.1.split_once('<')?.0.parse().ok()
+}

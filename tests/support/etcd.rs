@@ -45,14 +45,8 @@ pub fn wait_for<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
 
 /// Like [`wait_for`], with another timeout.
 pub fn wait_within<T>(timeout: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(begun.elapsed() < timeout, "waited too long for: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let found = crate::wait::retry(timeout, Duration::from_millis(20), || look().ok_or(()));
+    found.unwrap_or_else(|()| panic!("waited too long for: {what}"))
 }
 
 /// One member; killed when dropped.

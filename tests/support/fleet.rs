@@ -19,12 +19,8 @@ use std::{
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Waits for a condition, and says what it waited for when that does not come.
-pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} until {what}");
-        thread::sleep(Duration::from_millis(50));
-    }
+pub fn wait_until(what: &str, is_so: impl FnMut() -> bool) {
+    crate::wait::until(PATIENCE, Duration::from_millis(50), what, is_so);
 }
 
 /// A process that ends with its owner.

@@ -1,19 +1,12 @@
 //! Machines of the image that users get, which follow an update server on this host.
 
-use std::{
-    env,
-    path::Path,
-    thread,
-    time::{Duration, Instant},
-};
+use std::ops::{Deref, DerefMut};
+use std::{env, path::Path};
 
-use proa_qemu::{Accel, Cluster, Fleet, Image, Outside, machine::CONTAINERS_MEMORY_MIB};
+use proa_qemu::{Outside, machine::CONTAINERS_MEMORY_MIB};
 
-use super::{etcd::proa, publisher::Publisher};
-use crate::prerequisites::image_dir;
-
-/// Longer than a download, two starts and the wait for health take on a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(600);
+pub use crate::emulated::TIMEOUT as PATIENCE;
+use crate::{emulated::Emulated, prerequisites::image_dir, publisher::Publisher};
 
 /// The releases of tests/releases that no machine may keep.
 pub const BAD_RELEASES: [&str; 8] = [
@@ -59,11 +52,23 @@ pub struct Seen {
 
 /// Machines, and who publishes releases for them.
 pub struct Bench {
-    pub cluster: Cluster,
     pub publisher: Publisher,
-    pub start: Instant,
-    // Last: the machines end before their disks go.
-    dir: tempfile::TempDir,
+    // Last, because it has the publisher's directory.
+    machines: Emulated,
+}
+
+impl Deref for Bench {
+    type Target = Emulated;
+
+    fn deref(&self) -> &Emulated {
+        &self.machines
+    }
+}
+
+impl DerefMut for Bench {
+    fn deref_mut(&mut self) -> &mut Emulated {
+        &mut self.machines
+    }
 }
 
 impl Bench {
@@ -75,54 +80,16 @@ impl Bench {
     /// Like [`Self::boot`], with additional kernel parameters.
     pub fn boot_with(size: u8, parameters: &str, prepare: impl FnOnce(&Publisher, &Path)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let image_dir = image_dir();
-        let image = Image::open(&image_dir).unwrap_or_else(|error| panic!("{error}"));
         let publisher = Publisher::start(dir.path());
-        prepare(&publisher, &image_dir);
-        let accel = Accel::find(&image, dir.path()).unwrap();
+        prepare(&publisher, &image_dir());
         let words = format!(
             "update.server={} update.group=stable update.reboot-strategy=etcd-lock update.poll-interval=5s \
              update.lock-interval=2s update.good-after=5s update.boot-deadline=120s {parameters}",
             publisher.url()
         );
-        let mut cluster = Cluster::new(&image, accel, size, &words, Outside::Host, dir.path()).unwrap();
-        if size > 1 {
-            // The units of a cluster are containers.
-            cluster.machines.iter_mut().for_each(|machine| machine.give_memory(CONTAINERS_MEMORY_MIB));
-        }
-        let start = Instant::now();
-        cluster.power_on().unwrap_or_else(|error| panic!("{error}"));
-        let bench = Self { cluster, publisher, start, dir };
-        bench.note(&format!("power on, {}", accel.name()));
-        bench
-    }
-
-    /// A folder for what the test writes.
-    pub fn dir(&self) -> &Path {
-        self.dir.path()
-    }
-
-    /// One line of what happened when, for whoever reads the log of CI.
-    pub fn note(&self, what: &str) {
-        println!("{:6.1} s  {what}", self.start.elapsed().as_secs_f64());
-    }
-
-    /// Asks until there is an answer; else panics with the last reason and the consoles.
-    pub fn wait_for<T>(&self, what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-        let begun = Instant::now();
-        loop {
-            match ask() {
-                Ok(answer) => {
-                    self.note(what);
-                    return answer;
-                }
-                Err(why) if begun.elapsed() > PATIENCE => {
-                    let consoles = self.consoles();
-                    panic!("{what}: not within {PATIENCE:?}: {why}\n{consoles}");
-                }
-                Err(_) => thread::sleep(Duration::from_millis(500)),
-            }
-        }
+        // The units of a cluster are containers.
+        let memory_mib = (size > 1).then_some(CONTAINERS_MEMORY_MIB);
+        Self { publisher, machines: Emulated::new(dir, size, &words, Outside::Host).power_on(memory_mib) }
     }
 
     /// Waits until the server's table of machines is as `wanted`.
@@ -146,12 +113,9 @@ impl Bench {
         table.lines().map(line).collect()
     }
 
-    /// How often a machine started a slot, by what the first stage says of each. Where that
-    /// starts the slot's own kernel, it says the same once more under that one.
+    /// How often a machine started a slot.
     pub fn starts(&self, number: usize, letter: char) -> usize {
-        let console = self.cluster.machines[number].serial_text();
-        let is_start = |(slot, later): &(char, &str)| *slot == letter && !later.contains("starting kernel");
-        slots_said(&console).into_iter().filter(is_start).count()
+        starts(&self.cluster.machines[number].serial_text(), letter)
     }
 
     /// The starts of both slots, of each machine.
@@ -159,30 +123,13 @@ impl Bench {
         let both = |number| (self.starts(number, 'A'), self.starts(number, 'B'));
         (0..self.cluster.machines.len()).map(both).collect()
     }
+}
 
-    /// The number of the machine with an id, by what its console said.
-    pub fn number_of(&self, id: &str) -> usize {
-        let said = |text: &str| text.contains(&format!("machine {}", &id[..8]));
-        let found = self.cluster.machines.iter().position(|machine| said(&machine.serial_text()));
-        found.unwrap_or_else(|| panic!("no console named the machine {id}"))
-    }
-
-    /// fleetctl towards one machine.
-    pub fn fleet(&self, number: usize) -> Fleet {
-        Fleet { proa: proa(), endpoint: self.cluster.machines[number].fleet_endpoint(), identity: None }
-    }
-
-    /// The last lines of each console.
-    pub fn consoles(&self) -> String {
-        let tail = |text: String| {
-            let lines: Vec<&str> = text.lines().collect();
-            lines[lines.len().saturating_sub(40)..].join("\n")
-        };
-        let one = |machine: &proa_qemu::Machine| {
-            format!("--- {}'s console ends:\n{}\n", machine.name(), tail(machine.serial_text()))
-        };
-        self.cluster.machines.iter().map(one).collect()
-    }
+/// How often a console shows the start of a slot, by what the first stage says of each. Where that
+/// starts the slot's own kernel, it says the same once more under that one.
+pub fn starts(console: &str, letter: char) -> usize {
+    let is_start = |(slot, later): &(char, &str)| *slot == letter && !later.contains("starting kernel");
+    slots_said(console).into_iter().filter(is_start).count()
 }
 
 /// The slots that the first stage named on a console, each with what was said until the next.

@@ -1,4 +1,4 @@
-//! The test of each shell block in the manual. `tests/docs/shell_blocks.rs` checks that none is missing.
+//! The shell blocks of the manual that one machine runs. `tests/docs/typed_elsewhere.rs` lists the others.
 
 /// One thing that is done, in this order.
 pub enum Step {
@@ -6,11 +6,9 @@ pub enum Step {
     Given(&'static str),
     /// The block of this page in which these words are; with others where the reader fills something in.
     Typed(&'static str, &'static str, &'static [(&'static str, &'static str)]),
-    /// The blocks of this page with these words are typed by this file, which asks for them by the last words.
-    By(&'static str, &'static str, &'static str, &'static str),
 }
 
-use Step::{By, Given, Typed};
+use Step::{Given, Typed};
 
 const READY: &str =
     "until etcdctl put ready yes; do sleep 1; done; until fleetctl list-machines; do sleep 1; done";
@@ -32,7 +30,7 @@ const OWN_ETCD: &str = "while kill $(cat pid) 2>/dev/null; do sleep 1; done; umo
     systemctl daemon-reload; rm -r /var/lib/etcd; mv /var/lib/etcd.ours /var/lib/etcd; \
     systemctl start etcd fleetd locksmithd";
 
-/// The steps for one machine, then the blocks that other tests run.
+/// The steps for one machine.
 #[rustfmt::skip]
 pub const STEPS: &[Step] = &[
     Given(READY),
@@ -109,56 +107,4 @@ pub const STEPS: &[Step] = &[
     Given(READY),
     Typed("docs/networks.md", "hwclock", &[]),
     Typed("docs/troubleshooting.md", "slotctl --disk", &[("/dev/nvme0n1", "/dev/vda")]),
-
-    By("README.md",         "make run",               "tests/package/readme.sh",   "README.md"),
-    By("docs/getting-started.md", "make run",         "tests/package/readme.sh",   "README.md"),
-    By("docs/getting-started.md", "fleetctl up",      "tests/machine/demo.rs",     "\"fleetctl up\""),
-    By("docs/getting-started.md", "fleetctl exec",    "tests/machine/demo.rs",     "\"fleetctl exec\""),
-    By("docs/install.md",   "dd if=",                 "tests/machine/install.rs",          "\"dd if=\""),
-    By("docs/install.md",   "proa-install --cmdline", "tests/machine/install.rs",          "\"proa-install --cmdline\""),
-    By("docs/install.md",   "/mnt/cmdline.txt",       "tests/machine/install.rs",          "\"/mnt/cmdline.txt\""),
-    By("docs/install.md", "--ssh-key", "tests/machine/init.rs", "\"--ssh-key\""),
-    By("docs/install.md", "--image build", "tests/machine/init.rs", "\"--image build\""),
-    By("docs/provisioning-formats.md", "config validate", "tests/machine/init.rs", "\"config validate\""),
-    By("docs/install.md", "proactl discover", "tests/machine/unattended/journey.rs", "\"proactl discover\""),
-    By("docs/provisioning.md", "config apply --all", "tests/machine/provisioning/namespaces.rs", "\"config apply --all\""),
-    By("docs/clouds.md", "proactl init", "tests/machine/provisioning/clouds.rs", "\"proactl init\""),
-    By("docs/ssh.md", "install -d", "tests/machine/ssh.rs", "\"install -d\""),
-    By("docs/ssh.md", "scp web.service", "tests/machine/ssh.rs", "\"scp web.service\""),
-    By("docs/ssh.md", "fleetctl ssh web", "tests/machine/ssh.rs", "\"fleetctl ssh web\""),
-    By("docs/compose.md", "fleetctl verify", "tests/docs/shell_blocks.rs", "\"fleetctl verify\""),
-    By("docs/compose.md", "fleetctl config", "tests/docs/shell_blocks.rs", "\"fleetctl config\""),
-    By("docs/databases.md", "fleetctl secret set", "tests/machine/databases/postgres.rs", "\"fleetctl secret set\""),
-    By("docs/databases.md", "patronictl list", "tests/machine/databases/namespaces.rs", "\"patronictl list\""),
-    By("docs/databases.md", "fleetctl replace", "tests/machine/databases/namespaces.rs", "\"fleetctl replace\""),
-    By("docs/operations.md", "context add", "tests/machine/operations/namespaces.rs", "context add"),
-    By("docs/operations.md", "config set", "tests/machine/operations/tasks.rs", "config set"),
-    By("docs/security.md", "auth enable --key-file", "tests/machine/operations/recovery.rs", "auth enable --key-file"),
-    By("docs/security.md", "key rotate", "tests/machine/operations/recovery.rs", "key rotate"),
-    By("docs/backups.md", "backup target set", "tests/machine/backups/targets.rs", "backup target set {S3}"),
-    By("docs/backups.md", "--cluster", "tests/machine/backups/targets.rs", "backup restore --cluster --from"),
-    By("docs/backups.md", "restic -r", "tests/machine/backups/targets.rs", "restic -r"),
-    By("docs/recovery.md", "backup save", "tests/machine/operations/namespaces.rs", "backup save"),
-    By("docs/recovery.md", "proactl restore", "tests/machine/operations/namespaces.rs", "proactl restore"),
-    By("docs/recovery.md", "store recover", "tests/machine/operations/recovery.rs", "store recover"),
-    By("docs/updates.md", "update publish", "tests/machine/operations/qemu.rs", "update publish"),
-    By("docs/builds.md", "fleetctl image list", "tests/machine/delivery/builds.rs", "fleetctl image list"),
-    By("docs/builds.md", "fleetctl image load", "tests/machine/delivery/builds.rs", "fleetctl image load"),
-    By("docs/everyday.md", "fleetctl ps", "tests/machine/delivery/verbs.rs", "docs/everyday.md"),
-    By("docs/alerts.md", "proactl alert set", "tests/machine/delivery/alerts.rs", "proactl alert set"),
-    By("docs/encryption.md", "proactl init", "tests/machine/encryption/cluster.rs", "\"proactl init\""),
-    By("docs/encryption.md", "disk unlock", "tests/machine/encryption/recovery.rs", "\"disk unlock\""),
-    By("docs/encryption.md", "cryptsetup open", "tests/machine/encryption/recovery.rs", "\"cryptsetup open\""),
-    By("docs/encryption.md", "encrypt-disk", "tests/machine/encryption/tang.rs", "\"encrypt-disk\""),
-    By("docs/client.md", "cargo install", "tests/package/client.sh", "docs/client.md"),
-    By("docs/package.md",   "",                       "tests/package/typed.sh",    "docs/package.md"),
-    By("docs/store.md",     "member promote",         "tests/store/members.rs",     "\"member promote\""),
-    By("docs/updates.md",   "-rollback",              "tests/machine/install.rs",          "\"-rollback\""),
-    By("docs/updates.md",   "-update_to",             "tests/update/bus.rs",       "\"-update_to=0.1.0\""),
-    By("docs/updates.md",   "omahactl group add",     "tests/update/omaha.rs",            "\"omahactl group add canary\""),
-    By("docs/updates.md",   "omahactl failed clear",  "tests/update/again.rs",     "\"omahactl failed clear\""),
-    By("docs/updates.md",   "locksmithctl set-max",   "tests/update/reboot_lock.rs",      "\"locksmithctl set-max 2\""),
-    By("docs/updates.md",   "make release",           "tests/machine/release_typed.rs",    "\"make release\""),
-    By("docs/updates.md",   "make outdated",          "tests/package/dist.sh",     "block 'make outdated' docs/updates.md"),
-    By("docs/updates.md",   "make dist",              "tests/package/dist.sh",     "block 'make dist' docs/updates.md"),
 ];

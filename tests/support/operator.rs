@@ -89,15 +89,20 @@ impl Operator {
     #[track_caller]
     pub fn wait_for(&self, script: &str, wanted: &[&str]) -> String {
         self.log(script);
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let (_, output) = self.attempt(script);
-            if wanted.iter().all(|want| output.contains(want)) {
-                return output;
-            }
-            assert!(Instant::now() < deadline, "{script}: timed out waiting for {wanted:?}:\n{output}");
-            std::thread::sleep(Duration::from_secs(1));
+        let attempt = || match self.attempt(script) {
+            (_, output) if wanted.iter().all(|want| output.contains(want)) => Ok(output),
+            (_, output) => Err(output),
+        };
+        match crate::wait::retry(TIMEOUT, Duration::from_secs(1), attempt) {
+            Ok(output) => output,
+            Err(output) => panic!("{script}: timed out waiting for {wanted:?}:\n{output}"),
         }
+    }
+
+    /// Waits until `proactl status` lists `count` healthy machines.
+    #[track_caller]
+    pub fn wait_until_healthy(&self, count: usize) {
+        self.wait_for("echo healthy=$(proactl status | grep -c ' healthy$')", &[&format!("healthy={count}")]);
     }
 
     /// Kills a command with SIGKILL as soon as it prints `marker`.

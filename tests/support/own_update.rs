@@ -11,6 +11,11 @@ pub const NEXT: &str = "999.0.0";
 /// Has the machine install the next release and start it. `more` are further lines of its
 /// settings, with `\n` behind each.
 pub fn update(machine: &mut Machine, publisher: &Publisher, more: &str) {
+    update_to(machine, publisher, NEXT, more);
+}
+
+/// Like [`update`], for another version.
+pub fn update_to(machine: &mut Machine, publisher: &Publisher, version: &str, more: &str) {
     // A value that is wrong keeps no update away.
     let conf = format!(
         "SERVER={}\\nREBOOT_STRATEGY=off\\nGOOD_AFTER=5s\\nPOLL_INTERVAL=0\\n{more}",
@@ -21,6 +26,6 @@ pub fn update(machine: &mut Machine, publisher: &Publisher, more: &str) {
         machine.run("until update_engine_client -status; do sleep 1; done; update_engine_client -update");
     assert_eq!(status, 0, "{printed}");
     machine.restart("systemctl reboot");
-    let (slots, _) = machine.run("until slotctl show | grep '^B .* yes .*running'; do sleep 1; done");
-    assert!(slots.contains(NEXT), "{slots}");
+    let (slots, _) = machine.run("until slotctl show | grep '^[AB] .* yes .*running'; do sleep 1; done");
+    assert!(slots.contains(version), "{slots}");
 }

@@ -2,10 +2,6 @@
 
 use std::{fs, path::Path};
 
-/// Pages that are not in `docs/`.
-const OTHERS: [&str; 5] =
-    ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md", "tests/clients/README.md"];
-
 /// What a block of code may be: commands, a unit or another file, what a terminal shows.
 const KINDS: [&str; 4] = ["sh", "ini", "yaml", "text"];
 
@@ -34,15 +30,6 @@ pub fn script(path: &str, words: &str, others: &[(&str, &str)]) -> String {
         assert!(script.contains(from), "{path}: {from:?} is not in\n{script}");
         script.replace(from, to)
     })
-}
-
-/// All pages.
-pub fn pages() -> Vec<Page> {
-    let docs = fs::read_dir("docs").expect("the folder docs").flatten();
-    let mut paths: Vec<String> = docs.map(|entry| entry.path().display().to_string()).collect();
-    paths.retain(|path| path.ends_with(".md"));
-    paths.sort();
-    OTHERS.map(str::to_owned).into_iter().chain(paths).map(|path| Page::read(&path)).collect()
 }
 
 impl Page {

@@ -25,20 +25,21 @@ const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
 /// The directory of the image under test.
 pub fn image_dir() -> PathBuf {
-    env::var_os("PROA_IMAGE_DIR").map_or_else(|| "build".into(), PathBuf::from)
+    env::var_os("PROA_IMAGE_DIR").map_or_else(|| "build/quick".into(), PathBuf::from)
 }
 
 /// Requires the built image.
 #[must_use]
 pub fn has_image() -> bool {
     let dir = image_dir();
-    dir.join("proa.img").exists() || missing(&format!("an image in {}; run `make image`", dir.display()))
+    dir.join("proa.img").exists()
+        || missing(&format!("an image in {}; run `make quick-image`", dir.display()))
 }
 
 /// Requires the image and its installation media.
 #[must_use]
 pub fn has_media() -> bool {
-    has_image() && (image_dir().join("media/proa.iso").exists() || missing("`make media`"))
+    has_image() && (image_dir().join("media/proa.iso").exists() || missing("`make quick-media`"))
 }
 
 /// Requires the host's root user, for control groups and loop devices. Any other user runs the

@@ -7,6 +7,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use proa_update_model::verity;
+
 use super::etcd::Cluster;
 use super::omahad::{Omahad, PROA_APP};
 
@@ -93,7 +95,24 @@ impl Publisher {
         fs::create_dir_all(&folder).unwrap();
         let slot = folder.join("slot");
         make_slot(image, version, hook, &slot);
+        self.add(image, version, from);
+    }
 
+    /// Publishes the first slot of a released disk image, unchanged.
+    pub fn publish_released(&self, image: &Path, version: &str) {
+        let disk = fs::read(image.join("proa.img")).unwrap();
+        let start = disk.chunks(1 << 20).position(|block| block.starts_with(b"hsqs")).unwrap() << 20;
+        let length = verity::sealed_bytes(verity::data_blocks_of_squashfs(&disk[start..]).unwrap());
+        fs::create_dir_all(self.dir.join(version)).unwrap();
+        fs::write(self.dir.join(version).join("slot"), &disk[start..start + length as usize]).unwrap();
+        self.add(image, version, None);
+        self.offer(version);
+    }
+
+    /// Signs the slot in the directory `version`, and adds the release to the server.
+    fn add(&self, image: &Path, version: &str, from: Option<&str>) {
+        let folder = self.dir.join(version);
+        let slot = folder.join("slot");
         let keys = self.keys.clone().unwrap_or_else(|| image.join("keys"));
         let release = folder.join("release.json");
         let mut metadata = tool();
@@ -133,15 +152,15 @@ impl Publisher {
 /// Packs the image's tree as another version, changed by a script of `tests/releases`.
 pub fn make_slot(image: &Path, version: &str, hook: Option<&str>, slot: &Path) {
     let mut variant = Command::new("buildroot/variant.sh");
+    variant.env("PROA_RELEASE", tool().get_program());
     variant.arg(version).arg(slot).env("PROA_ROOT", image.join("root")).env("PROA_SLOT_LEVEL", "3");
     run(variant.args(hook.map(|name| format!("tests/releases/{name}.sh"))));
 }
 
-/// The tool beside the released binary.
+/// The release tool of the build under test.
 pub fn tool() -> Command {
-    let path = env::var("PROA_RELEASE_TOOL")
-        .unwrap_or_else(|_| "target/x86_64-unknown-linux-gnu/release/proa-release".into());
-    Command::new(path)
+    let quick = "target/x86_64-unknown-linux-gnu/quick/proa-release";
+    Command::new(env::var_os("PROA_RELEASE").unwrap_or_else(|| quick.into()))
 }
 
 fn run(command: &mut Command) {

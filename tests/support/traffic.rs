@@ -29,8 +29,14 @@ pub fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Requests `/` and returns the body. Any status but 200 is an error.
-pub fn get_on(mut stream: TcpStream) -> io::Result<String> {
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n")?;
+pub fn get_on(stream: TcpStream) -> io::Result<String> {
+    get_path(stream, "")
+}
+
+fn get_path(mut stream: TcpStream, path: &str) -> io::Result<String> {
+    stream.write_all(
+        format!("GET /{path} HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n").as_bytes(),
+    )?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     match response.split_once("\r\n\r\n") {
@@ -39,9 +45,12 @@ pub fn get_on(mut stream: TcpStream) -> io::Result<String> {
     }
 }
 
-/// Like [`get_on`], on a new connection.
+/// Like [`get_on`], on a new connection to `ADDRESS:PORT[/PATH]`. The error tells a fault of the network from a
+/// server that has accepted the connection.
 pub fn get(address: &str) -> io::Result<String> {
-    get_on(connect(address)?)
+    let (address, path) = address.split_once('/').unwrap_or((address, ""));
+    let during = |step| move |error: io::Error| io::Error::new(error.kind(), format!("{step}: {error}"));
+    get_path(connect(address).map_err(during("no connection"))?, path).map_err(during("connected"))
 }
 
 /// Sends requests to the addresses in turn while `event` runs.

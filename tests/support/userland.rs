@@ -8,9 +8,10 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::etcd::{proa, wait_for};
+use crate::lossy_disk::LossyDisk;
 use crate::namespaces::{self, GATEWAY, Network};
 use crate::place::{Place, said};
 use crate::prerequisites::{as_root_in_namespaces, has_image, image_dir};
@@ -74,16 +75,20 @@ pub struct Machine {
     outer: Option<Child>,
     /// Its systemd, as this host numbers it.
     systemd: u32,
+    /// Its `/var`, if that loses unsynced writes.
+    var: Option<LossyDisk>,
 }
 
 impl Machine {
     /// Starts a machine on the `number`th computer, with this kernel command line and cluster key.
     /// Its state is in `folder/machineNUMBER`; `userland.sh` lists what a test may put there.
+    /// With the file `lossy`, its `/var` is a [`LossyDisk`].
     pub fn start(network: &Network, number: usize, folder: &Path, words: &str, key: Option<&str>) -> Self {
         let folder = folder.join(format!("machine{number}"));
         fs::create_dir_all(folder.join("disk")).unwrap();
         // The temporary directory may be on a file system that overlayfs cannot write to.
         namespaces::run(&format!("mount -t tmpfs -o mode=755 tmpfs '{}/disk'", folder.display()));
+        let var = folder.join("lossy").exists().then(|| LossyDisk::create(&folder.join("var")));
         fs::write(folder.join("machine-id"), format!("{number:08x}0123456789abcdef01234567\n")).unwrap();
         fs::write(folder.join("cmdline"), format!("{words}\n")).unwrap();
         if let Some(key) = key {
@@ -93,13 +98,14 @@ impl Machine {
         let mount = mounts.find(|mount| mount.join("cgroup.subtree_control").exists());
         let name = format!("proa-test-{}-{number}", std::process::id());
         let cgroup = mount.expect("cgroup v2 is mounted").join(name);
-        let mut machine = Self { number, folder, cgroup, outer: None, systemd: 0 };
+        let mut machine = Self { number, folder, cgroup, outer: None, systemd: 0, var };
         machine.spawn(network);
         machine
     }
 
     fn spawn(&mut self, network: &Network) {
-        let tree = fs::canonicalize(image_dir().join("root")).expect("`make image` makes the image's tree");
+        let tree =
+            fs::canonicalize(image_dir().join("root")).expect("`make quick-image` makes the image's tree");
         let log = File::create(self.folder.join("log")).unwrap();
         fs::create_dir_all(&self.cgroup).unwrap();
         let mut command = network.command(self.number, "unshare".as_ref());
@@ -136,9 +142,10 @@ impl Machine {
         namespaces::run(&format!("ip link set v{} master br0", self.number));
     }
 
-    /// Kills the machine without a last packet. Unlike a real power cut, it loses no unsynced write.
+    /// Kills the machine without a last packet. Only a [`LossyDisk`] loses unsynced writes then.
     pub fn power_cut(&mut self) {
         self.cut_link();
+        self.var.iter().for_each(LossyDisk::cut);
         self.kill();
     }
 
@@ -146,6 +153,8 @@ impl Machine {
     pub fn wait_until_off(&mut self) {
         let outer = self.outer.as_mut().expect("the machine is on");
         wait_for("the shutdown", || outer.try_wait().unwrap());
+        // A real shutdown unmounts `/var`.
+        self.var.iter().for_each(LossyDisk::sync);
         self.power_cut();
     }
 
@@ -153,6 +162,7 @@ impl Machine {
     pub fn boot(&mut self, network: &Network) {
         assert!(self.outer.is_none(), "the machine is on");
         network.reset(self.number);
+        self.var.iter().for_each(LossyDisk::power_on);
         self.spawn(network);
     }
 
@@ -206,15 +216,12 @@ impl Machine {
 
     /// Waits until a line succeeds; what it prints then.
     pub fn wait_for(&self, line: &str) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let output = self.run(line);
-            if output.status.success() {
-                return String::from_utf8_lossy(&output.stdout).into_owned();
-            }
-            assert!(Instant::now() < deadline, "timed out waiting for: {line}\n{}", said(&output));
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let attempt = || match self.run(line) {
+            output if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            output => Err(said(&output)),
+        };
+        crate::wait::retry(TIMEOUT, POLL_INTERVAL, attempt)
+            .unwrap_or_else(|text| panic!("timed out waiting for: {line}\n{text}"))
     }
 
     /// The path at which the test can open a file of the machine.

@@ -57,9 +57,12 @@ ln -s /usr/share/zoneinfo/UTC run/localtime
 echo "nameserver $gateway" >run/resolv.conf
 # There is no slot to roll back, and the clock is the host's.
 for unit in boot-deadline.timer systemd-timesyncd.service; do ln -s /dev/null "run/systemd/system/$unit"; done
-# The binary of an earlier release cannot run this unit.
+# The binary of an earlier release cannot run these units.
 if [ -e "$dir/proa" ] && ! "$proa" netd --help | grep -q apply-firewall; then
     ln -s /dev/null run/systemd/system/netd-firewall.service
+fi
+if [ -e "$dir/proa" ] && ! "$proa" proad --help | grep -q worker; then
+    ln -s /dev/null run/systemd/system/proad-worker.service
 fi
 [ ! -d "$dir/files" ] || cp -R "$dir/files/." .
 

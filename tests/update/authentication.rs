@@ -7,14 +7,11 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use proa_net::tls::{Pass, request_signature};
-use proa_test_support::{
-    etcd::wait_for,
-    namespaces::alone,
-    omahad::{PROA_APP, request},
-    place::{Place, Process, said, text},
-    updater::{Machine, Publisher, WHOLE, Wish, system},
-};
+use proa_test_support::omahad::{PROA_APP, request};
+use proa_test_support::place::{Place, Process, said, text};
+use proa_test_support::updater::{Machine, Publisher, WHOLE, Wish, system};
+use proa_test_support::{etcd::wait_for, namespaces::alone};
+use proa_transport::tls::{Pass, request_signature};
 use proa_update_model::rollout::membership::Challenge;
 
 /// The computers: a machine of the cluster, the operator's with omahad, and another one.
@@ -94,17 +91,23 @@ impl Setup {
         said(&curl.args(headers.iter().flat_map(|header| ["-H", header])).output().unwrap())
     }
 
-    /// An unsigned request, as earlier releases send it.
+    /// An unsigned request.
     fn post(&self, computer: usize, machine: &str, version: &str, inside: &str) -> String {
         self.curl(computer, SERVER, &[], &request(PROA_APP, machine, version, "", inside))
     }
 
     /// The headers that sign `document` with a new challenge.
     fn sign(&self, pass: &Pass, document: &str) -> [String; 2] {
-        let response = self.curl(OUTSIDER, SERVER, &["proa-challenge: wanted".to_owned()], document);
+        let response = self.curl(MACHINE, SERVER, &["proa-challenge: wanted".to_owned()], document);
         let challenge = Challenge::of_response(response.as_bytes()).expect(&response);
         let signature = request_signature::sign(pass, &challenge.message(document.as_bytes())).unwrap();
         [format!("proa-challenge: {challenge}"), format!("proa-signature: {signature}")]
+    }
+
+    /// The request of the machine.
+    fn post_signed(&self, inside: &str) -> String {
+        let document = request(PROA_APP, ID, "1.0.0", "", inside);
+        self.curl(MACHINE, SERVER, &self.sign(&Pass::Machine(self.place.path("key")), &document), &document)
     }
 
     fn has_failed(&self) -> bool {
@@ -117,12 +120,12 @@ impl Setup {
 }
 
 #[test]
-fn outsiders_get_updates_and_change_nothing_while_released_machines_count() {
+fn outsiders_get_updates_and_change_nothing() {
     alone(|| {
         let setup = Setup::new(&[]);
         let outsiders_change_nothing = || {
             let before = setup.keys("/proa/omaha/");
-            for (computer, machine) in [(OUTSIDER, "laptop"), (OUTSIDER, ID), (MACHINE, "container")] {
+            for (computer, machine) in [(OUTSIDER, "laptop"), (OUTSIDER, ID), (MACHINE, ID)] {
                 for (version, inside) in [("1.0.0", CHECK), ("1.0.0", FAILED), ("2.0.0", COMPLETE)] {
                     assert!(setup.post(computer, machine, version, inside).contains(r#"status="ok""#));
                 }
@@ -132,18 +135,14 @@ fn outsiders_get_updates_and_change_nothing_while_released_machines_count() {
         assert!(setup.post(OUTSIDER, "laptop", "1.0.0", CHECK).contains(OFFER));
         assert!(setup.log().contains("client laptop at 10.99.0.3 is not a machine of this cluster"));
         outsiders_change_nothing();
-        assert!(setup.post(MACHINE, ID, "1.0.0", CHECK).contains(OFFER));
+        assert!(setup.post_signed(CHECK).contains(OFFER));
         outsiders_change_nothing();
         assert!(
             setup
                 .post(OUTSIDER, "laptop", "1.0.0", CHECK)
                 .contains("waiting for a machine of the cluster to update first")
         );
-        // A proxy on the machine does not make its clients that machine.
-        let failure = request(PROA_APP, ID, "1.0.0", "", FAILED);
-        setup.curl(MACHINE, SERVER, &["X-Forwarded-For: 10.99.0.3".to_owned()], &failure);
-        assert!(!setup.has_failed());
-        setup.post(MACHINE, ID, "1.0.0", FAILED);
+        setup.post_signed(FAILED);
         assert!(setup.has_failed());
     });
 }
@@ -153,7 +152,7 @@ fn clients_in_a_trusted_network_take_part_in_the_rollout() {
     alone(|| {
         let setup = Setup::new(&["--trusted-networks=192.0.2.0/24,10.99.0.3"]);
         assert!(setup.post(OUTSIDER, "flatcar", "1.0.0", CHECK).contains(OFFER));
-        assert!(setup.post(MACHINE, ID, "1.0.0", CHECK).contains("waiting for flatcar to update first"));
+        assert!(setup.post_signed(CHECK).contains("waiting for flatcar to update first"));
     });
 }
 

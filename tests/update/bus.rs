@@ -219,13 +219,13 @@ fn a_person_updates_by_hand_and_hears_how_it_ended() {
 fn a_person_takes_an_older_release_and_nobody_else_does() {
     let folder = tempfile::tempdir().unwrap();
     let publisher = Publisher::new(&folder.path().join("keys"));
-    let older = publisher.release(&system(MIB, 2), None, &Wish { version: "0.1.0", ..Wish::default() });
+    let older = publisher.release(&system(MIB, 2), None, &Wish { version: "0.2.0", ..Wish::default() });
     let machine = Machine::new(&folder.path().join("machine"), 4, &publisher, &system(MIB, 1));
     let store = Cluster::start(1, &[]);
     let omahad = Omahad::start(folder.path(), "omahad", &store);
     let file = |name: &str| publisher.folder.join(name).display().to_string();
-    omahad.done(&["release", "add", &file(WHOLE), "--metadata", &file("release-0.1.0")]);
-    let script = typed::script("docs/updates.md", "-update_to=0.1.0", &[]);
+    omahad.done(&["release", "add", &file(WHOLE), "--metadata", &file("release-0.2.0")]);
+    let script = typed::script("docs/updates.md", "-update_to=0.2.0", &[]);
     let (at_the_server, on_the_machine) = script.split_once('\n').unwrap();
     typed::run(folder.path(), at_the_server, &[("OMAHACTL_ENDPOINT", &omahad.api)]);
     let bus = Bus::start(folder.path());
@@ -257,10 +257,10 @@ fn a_person_takes_an_older_release_and_nobody_else_does() {
 
     let socket = bus.socket.display().to_string();
     let out = typed::run(folder.path(), on_the_machine, &[("UPDATE_ENGINE_BUS", &socket)]);
-    assert!(out.contains("CURRENT_OP=UPDATE_STATUS_UPDATED_NEED_REBOOT\nNEW_VERSION=0.1.0\n"), "{out}");
+    assert!(out.contains("CURRENT_OP=UPDATE_STATUS_UPDATED_NEED_REBOOT\nNEW_VERSION=0.2.0\n"), "{out}");
     machine.assert_updated(&older);
     let (done, _, error) = client(&bus, &["--update_to=0.8.0"]);
-    let why = "update_engine_client: version 0.1.0 is waiting for a reboot; use -reset_status to cancel it\n";
+    let why = "update_engine_client: version 0.2.0 is waiting for a reboot; use -reset_status to cancel it\n";
     assert_eq!((done, error.as_str()), (false, why));
 
     // The wish went with its question.

@@ -3,6 +3,7 @@
 
 use std::{fs, process::Command};
 
+use proa_test_support::etcd::{Cluster, put_surely, runtime};
 use proa_test_support::message_bus::{Bus, client};
 use proa_test_support::updater::{Engine, Machine, Publisher, Release, Server, Wish, proa, system};
 use proa_update_model::slots::SlotFlags;
@@ -45,8 +46,9 @@ impl World {
     }
 
     /// Starts the updater and waits until it takes orders.
-    fn start(&self, interval: &str) -> Engine {
-        let mut engine = self.machine.start(&self.server, &[&self.bus.flag(), interval]);
+    fn start(&self, flags: &str) -> Engine {
+        let flags = format!("{} {flags}", self.bus.flag());
+        let mut engine = self.machine.start(&self.server, &Vec::from_iter(flags.split(' ')));
         engine.wait_for("the updater on the bus", |_| {
             let (is_there, ..) = client(&self.bus, &["-status"]);
             is_there
@@ -133,6 +135,19 @@ fn what_was_rolled_back_is_not_installed_again() {
     assert_eq!(world.machine.flags(), [SlotFlags::new(3, 0, true), SlotFlags::new(2, 0, true)]);
     let failure = client(&world.bus, &["-last_failure"]).1;
     assert!(failure.contains("it was rolled back manually") && failure.contains("2.0.0"), "{failure}");
+}
+
+#[test]
+fn a_rollback_that_would_strand_a_feature_is_refused() {
+    let (world, store) = (World::new(), Cluster::start(1, &[]));
+    let _engine = world.start(&format!("{NEVER} --endpoints={}", store.endpoints().join(",")));
+    runtime().block_on(put_surely(&store.client(), "/proa/features/a drill", "9.9"));
+    let (is_done, _, error) = client(&world.bus, &["-rollback"]);
+    assert!(!is_done && error.contains("the cluster uses a drill, which needs Proa 9.9"), "{error}");
+    assert_eq!(world.machine.flags(), both_good());
+
+    runtime().block_on(put_surely(&store.client(), "/proa/features/a drill", "0.2"));
+    world.roll_back();
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use proa_base::percent::path as escape;
-use proa_net::web::Proxies;
+use proa_transport::web::Proxies;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -4,15 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use proa_net::tls::TlsFiles;
-use proa_net::web::Proxies;
+use proa_transport::{tls::TlsFiles, web::Proxies};
 use serde::Deserialize;
 
-use super::super::addresses;
-use super::super::args::Args;
 use super::super::discovery::{self, Trust};
 use super::super::http::{self, Answer, Ask};
-use super::{BAD_CONNECTION, End, SERVER_ERROR};
+use super::{super::addresses, super::args::Args, BAD_CONNECTION, End, SERVER_ERROR};
 
 /// Source: etcdctl 3.4's v2 help.
 const USUAL_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";

@@ -1,4 +1,4 @@
-//! Requests about many units at once. A fleetd of an earlier release gets one request for each unit.
+//! Requests about many units at once.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
@@ -53,18 +53,7 @@ impl Remote {
         let list: Vec<String> = names.iter().map(|name| encode(name.as_str())).collect();
         let path =
             format!("/fleet/v1/lookup?summary={}&units={}", files == Files::Summarized, list.join(","));
-        match self.get(&path).await {
-            Err(Error::Refused { status: StatusCode::NOT_FOUND, .. }) => {}
-            result => return self.one_each(result?, names.len()),
-        }
-        let (machines, mut reports) = (self.machines().await?, Vec::new());
-        for name in names {
-            let unit = self.unit(name.as_str()).await?;
-            let machine =
-                unit.as_ref().and_then(|unit| machines.iter().find(|it| it.id == unit.machine_id)).cloned();
-            reports.push(UnitReport { unit, states: self.states_of(name.as_str()).await?, machine });
-        }
-        Ok(reports)
+        self.one_each(self.get(&path).await?, names.len())
     }
 
     /// Submits files or desired states, in order. Returns the result for each unit.
@@ -84,21 +73,12 @@ impl Remote {
                 message,
             })
         };
-        if units.len() > 1 {
-            match self
-                .json::<Vec<Option<ApiError>>>(Method::PATCH, "/fleet/v1/units", Some(to_json(units)))
-                .await
-            {
-                Err(Error::Refused { status: StatusCode::METHOD_NOT_ALLOWED, .. }) => {}
-                errors => {
-                    return self.one_each(
-                        errors?.into_iter().map(|error| error.map_or(Ok(()), refused)).collect(),
-                        units.len(),
-                    );
-                }
-            }
+        if let [unit] = units {
+            return Ok(vec![self.put(&unit.name, unit).await]);
         }
-        Ok(stream::iter(units).then(|unit| self.put(&unit.name, unit)).collect().await)
+        let errors: Vec<Option<ApiError>> =
+            self.json(Method::PATCH, "/fleet/v1/units", Some(to_json(units))).await?;
+        self.one_each(errors.into_iter().map(|error| error.map_or(Ok(()), refused)).collect(), units.len())
     }
 
     fn one_each<T>(&self, items: Vec<T>, expected: usize) -> Result<Vec<T>, Error> {

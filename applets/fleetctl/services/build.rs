@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use argh::{ArgsInfo, FromArgs};
 use flate2::{Compression, read::GzEncoder};
 use http::Method;
-use proa_admin_client::About;
-use proa_admin_client::build_context::{self, Context, Listing};
 use proa_base::secret::SecretBytes;
 use proa_compose::{Dockerfile, Secret};
-use proa_fleet_model::images::job::{self, Job};
 use proa_fleet_model::images::{self, Digest, canonical_name};
-use proa_fleet_model::service::{container::PullPolicy, name::Name, spec::Workload};
+use proa_fleet_model::{service::container::PullPolicy, service::name::Name, service::spec::Workload};
+use proa_image_client::{Context, Listing};
+use proa_image_model::job::{self, Job};
+use proa_machine_api::About;
 
 use super::{Error, Loaded, Remote, Selection, image, load_project, message, statuses};
 
@@ -88,7 +88,7 @@ struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    fn read(build: &'a proa_compose::Build, loaded: &Loaded) -> proa_admin_client::Result<Self> {
+    fn read(build: &'a proa_compose::Build, loaded: &Loaded) -> proa_machine_api::Result<Self> {
         build.warnings.iter().for_each(|it| eprintln!("WARNING: {it}"));
         build.errors.first().map_or(Ok(()), |it| Err(it.to_string()))?;
         let (mut contexts, mut job) = (
@@ -100,7 +100,7 @@ impl<'a> Input<'a> {
             Dockerfile::Inline(text) => (None, text.clone()),
             Dockerfile::Path(path) => {
                 let path = contexts[0].directory.join(path);
-                (Some(path.clone()), build_context::read_text(&path)?)
+                (Some(path.clone()), proa_image_client::read_text(&path)?)
             }
         };
         job.dockerfile = proa_compose::dockerfile::without_link(&job.dockerfile);
@@ -133,7 +133,7 @@ impl<'a> Input<'a> {
                 Secret::File(path) => {
                     secret_files
                         .push(std::fs::metadata(path).about(format!("cannot read the secret {path}"))?);
-                    SecretBytes(build_context::read_bytes(Path::new(path))?)
+                    SecretBytes(proa_image_client::read_bytes(Path::new(path))?)
                 }
             };
             job.secrets.insert(id.clone(), value);
@@ -141,7 +141,7 @@ impl<'a> Input<'a> {
         Ok(Self { build, contexts, dockerfile, secret_files, job, bases })
     }
 
-    fn list(&self, secret_files: &[std::fs::Metadata]) -> proa_admin_client::Result<Vec<Listing<'_>>> {
+    fn list(&self, secret_files: &[std::fs::Metadata]) -> proa_machine_api::Result<Vec<Listing<'_>>> {
         let dockerfiles = [self.dockerfile.as_deref()].into_iter().chain(std::iter::repeat(None));
         self.contexts
             .iter()
@@ -267,7 +267,7 @@ async fn build(
     .to_string();
     let (archive, source) = input
         .list(secret_files)
-        .and_then(|it| build_context::archive(&it, settings.as_bytes()))
+        .and_then(|it| proa_image_client::archive(&it, settings.as_bytes()))
         .map_err(message)?;
     job.options.extend(
         [(wishes.pull, "--pull=newer"), (wishes.no_cache, "--no-cache")]

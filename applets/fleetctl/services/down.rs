@@ -4,15 +4,17 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use http::Method;
-use proa_admin_client::{Consent, contexts};
+use proa_admin_client::contexts;
 use proa_base::text::printable;
-use proa_fleet_model::service::{name::Name, status::State};
+use proa_fleet_model::{service::name::Name, service::status::State};
+use proa_machine_client::Consent;
 use proa_volume_model::inventory::{Volume, size};
 use tokio::time::sleep;
 
+use super::args::Down;
 use super::{
-    Error, Remote, Selection, args::Down, change, compose, is_not_found, is_unit_file, lists, message,
-    request, statuses, units,
+    Error, Remote, Selection, change, compose, is_not_found, is_unit_file, lists, message, request, statuses,
+    units,
 };
 use crate::fleetctl::change::LOOK;
 
@@ -93,7 +95,7 @@ pub async fn down(remote: &Remote, outer: &Selection, args: &Down) -> Result<u8,
 async fn confirm(remote: &Remote, name: &Name, args: &Down) -> Result<bool, Error> {
     let doomed: Vec<String> =
         match remote.json(Method::GET, &format!("/fleet/v1/stacks/{name}/volumes"), None).await {
-            // There is no such stack, which the removal reports, or fleetd is of an earlier release.
+            // There is no such stack, which the removal reports.
             Err(error) if is_not_found(&error) => return Ok(false),
             result => result?,
         };
@@ -104,12 +106,12 @@ async fn confirm(remote: &Remote, name: &Name, args: &Down) -> Result<bool, Erro
             it.users.is_empty().then(|| "unused".into()),
         ];
         let details: String = details.iter().flatten().map(|it| format!(", {it}")).collect();
-        // A machine of an earlier release has no report, and no trash.
+        // Without a report, the machine has no data for the trash.
         let verb = if it.copy.is_some() { "Move to the trash" } else { "Delete" };
         format!("{verb}: {} (machine {}{details})", it.name, it.machine.short())
     }));
     let endpoint = remote.endpoint().to_string();
-    let is_connected = |it: &proa_admin_model::context::Context| {
+    let is_connected = |it: &proa_machine_api::context::Context| {
         endpoint.split(['/', ':']).any(|part| it.hosts().any(|host| host == part))
     };
     let context = contexts::select(None).ok().flatten().map(|(_, it)| it).filter(is_connected);

@@ -4,18 +4,17 @@ use std::fs::File;
 use std::io::{self, Read};
 
 use argh::{ArgsInfo, FromArgs};
-use http::{Method, StatusCode};
-use proa_admin_client::wire;
-use proa_admin_model::images::Listed;
+use http::Method;
 use proa_base::{percent::component, text::printable};
 use proa_fleet_model::exec::Frame;
-use proa_fleet_model::images::job::{Job, MAX_JOB_BYTES, Product};
+use proa_image_model::Listed;
+use proa_image_model::job::{Job, MAX_JOB_BYTES, Product};
+use proa_machine_client::wire;
 use proa_volume_model::inventory::size;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::journal::take_lines;
 use super::lists::{self, Format};
-use super::{Error, Remote, message, remote};
+use super::{Error, Remote, journal::take_lines, message};
 use crate::fleetctl::exec::Frames;
 
 /// Shorter lines of a secret occur in any text.
@@ -74,12 +73,7 @@ struct Remove {
 }
 
 pub async fn list(remote: &Remote) -> Result<Vec<Listed>, Error> {
-    remote.json(Method::GET, "/v1/images", None).await.map_err(|error| match error {
-        remote::Error::Refused { status: StatusCode::NOT_FOUND, .. } => {
-            message("this machine's release cannot build or load images; update it, or use another endpoint")
-        }
-        other => other.into(),
-    })
+    Ok(remote.json(Method::GET, "/v1/images", None).await?)
 }
 
 pub async fn run(remote: &Remote, args: &Image) -> Result<u8, Error> {

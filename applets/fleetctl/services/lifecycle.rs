@@ -24,7 +24,7 @@ pub async fn targets(
     let mut services = Vec::new();
     for word in words.iter().filter(|it| it.parse::<Name>().is_ok() && !is_unit_file(it)) {
         let unit = units::name(word)?;
-        // An earlier fleetd has no services, and the command for units reports any other failure.
+        // The command for units reports any failure.
         let is_service = project::find(remote, project.as_ref(), word).await.is_ok_and(|it| !it.is_empty());
         if is_service && remote.unit(unit.as_str()).await?.is_none() {
             services.push(word.clone());

@@ -7,16 +7,18 @@ use argh::{ArgsInfo, FromArgs};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use proa_admin_client::observe::gather;
-use proa_admin_model::restic::time::{parse_absolute, parse_duration_s};
+use proa_backup_model::time::{parse_absolute, parse_duration_s};
 use proa_base::{text::printable, utc};
 use proa_fleet_model::journal::{Entry, MAX_LINES};
-use proa_fleet_model::service::{name::Name, observation::Health, records::Phase, status::ServiceStatus};
+use proa_fleet_model::service::name::Name;
+use proa_fleet_model::service::observation::Health;
+use proa_fleet_model::service::records::Phase;
+use proa_fleet_model::service::status::ServiceStatus;
 use proa_fleet_model::unit_name::UnitName;
+use proa_machine_client::observe::gather;
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::journal::take_lines;
-use super::{Error, Remote, Selection, lists, message, project, remote};
+use super::{Error, Remote, Selection, journal::take_lines, lists, message, project, remote};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// systemd's entries count towards journalctl's limit, so `--tail` asks for this many more.

@@ -53,23 +53,11 @@ async fn request<T: DeserializeOwned>(
     path: &str,
     body: Option<Vec<u8>>,
 ) -> Result<T, Error> {
-    let result = remote.json(method, &format!("/fleet/v1/{path}"), body).await;
-    if result.as_ref().is_err_and(is_not_found) && lacks_services(remote).await {
-        return Err(message(
-            "this fleetd does not support services; update its machine, or use another endpoint",
-        ));
-    }
-    Ok(result?)
+    Ok(remote.json(method, &format!("/fleet/v1/{path}"), body).await?)
 }
 
 fn is_not_found(error: &remote::Error) -> bool {
     matches!(error, remote::Error::Refused { status: StatusCode::NOT_FOUND, .. })
-}
-
-/// Whether fleetd predates services. Later releases return a list for any name, even if it is empty.
-async fn lacks_services(remote: &Remote) -> bool {
-    let list = remote.json::<Vec<ServiceStatus>>(Method::GET, "/fleet/v1/services?name=probe", None).await;
-    list.as_ref().is_err_and(is_not_found)
 }
 
 /// Sends a request that changes services, and prints its report.
@@ -306,35 +294,4 @@ pub async fn unpin(remote: &Remote, args: &Unpin) -> Result<u8, Vec<Error>> {
     change(remote, Method::POST, &path, None).await.map_err(|error| vec![error])?;
     println!("Unpinned {}", printable(&args.name));
     Ok(0)
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use std::io::{BufRead, BufReader, Write};
-    use std::os::unix::net::UnixListener;
-
-    use proa_fleet_client::client::Endpoint;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn status_codes_distinguish_an_old_fleetd_from_a_missing_service() {
-        let missing = (404, r#"{"error":{"code":404,"message":"any text"}}"#);
-        for (list, want) in [(missing, "does not support services"), ((200, "[]"), "any text")] {
-            let dir = tempfile::tempdir().unwrap();
-            let socket = dir.path().join("socket");
-            let listener = UnixListener::bind(&socket).unwrap();
-            std::thread::spawn(move || {
-                for (status, body) in [missing, list] {
-                    let (mut stream, _) = listener.accept().unwrap();
-                    BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
-                    write!(stream, "HTTP/1.1 {status} \r\nConnection: close\r\n\r\n{body}").unwrap();
-                }
-            });
-            let remote = Remote::new(vec![Endpoint::socket(socket)], None);
-            let error = request::<()>(&remote, Method::DELETE, "stacks/web", None).await.unwrap_err();
-            assert!(error.to_string().contains(want), "{error}");
-        }
-    }
 }

@@ -53,7 +53,7 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &PortForward) -> 
     };
     let serve = async |&(local, port): &(u16, u16)| -> Result<(), Error> {
         let address = SocketAddr::new(args.address, local);
-        let listener = proa_net::host::listen(&address.to_string()).await;
+        let listener = proa_transport::host::listen(&address.to_string()).await;
         let listener = listener.map_err(|error| {
             message(format!("cannot listen on {address}: {error}; specify another port as LOCAL:{port}"))
         })?;

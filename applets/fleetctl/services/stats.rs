@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
 use http::Method;
-use proa_admin_client::observe::gather;
 use proa_fleet_model::usage::Usage;
+use proa_machine_client::observe::gather;
 use proa_volume_model::inventory::size;
 use serde::Serialize;
 

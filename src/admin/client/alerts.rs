@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use proa_admin_model::alerts::{SECRET, State, Target};
-use proa_admin_model::inventory::{Machine, replicas};
-use proa_admin_model::route::Route;
+use proa_admin_model::routes;
 use proa_base::secret::SecretBytes;
-
-use crate::{Cluster, Result, now_unix_ms, observe};
+use proa_machine_api::inventory::{Machine, replicas};
+use proa_machine_api::{Code, Result};
+use proa_machine_client::{Cluster, now_unix_ms, observe};
 
 /// The machines that can send alerts, the one that normally does first.
 ///
@@ -15,7 +15,7 @@ use crate::{Cluster, Result, now_unix_ms, observe};
 /// There are none.
 pub async fn senders(cluster: &Cluster) -> Result<Vec<Machine>> {
     let machines = cluster.machines().await?;
-    let mut all = Vec::from_iter(replicas(&machines).into_iter().filter(|it| it.has_images).cloned());
+    let mut all = Vec::from_iter(replicas(&machines).into_iter().cloned());
     all.sort_by(|a, b| a.id.cmp(&b.id));
     if all.is_empty() {
         Err("the store's members run a release without alerts; update them".into())
@@ -30,7 +30,7 @@ pub async fn senders(cluster: &Cluster) -> Result<Vec<Machine>> {
 /// The store is unavailable.
 pub async fn set(cluster: &Cluster, target: &Target) -> Result {
     let value = serde_json::to_value(SecretBytes(serde_json::to_vec(target)?))?;
-    cluster.delegate(Route::Fleet, "PUT", &format!("v1/secrets/{SECRET}"), Some(value)).await.map(drop)
+    cluster.delegate(routes::FLEET, "PUT", &format!("v1/secrets/{SECRET}"), Some(value)).await.map(drop)
 }
 
 /// Removes the receivers, if there are any.
@@ -38,8 +38,8 @@ pub async fn set(cluster: &Cluster, target: &Target) -> Result {
 /// # Errors
 /// The store is unavailable.
 pub async fn remove(cluster: &Cluster) -> Result {
-    match cluster.delegate(Route::Fleet, "DELETE", &format!("v1/secrets/{SECRET}"), None).await {
-        Err(error) if error.status != 404 => Err(error),
+    match cluster.delegate(routes::FLEET, "DELETE", &format!("v1/secrets/{SECRET}"), None).await {
+        Err(error) if error.code != Code::NotFound => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -51,8 +51,7 @@ pub async fn remove(cluster: &Cluster) -> Result {
 pub async fn state(cluster: &Cluster) -> Result<(Machine, State)> {
     let senders = senders(cluster).await?;
     let results =
-        observe::gather(senders.iter().map(|it| cluster.on(it).get::<State>(Route::Alerts, "")).collect())
-            .await;
+        observe::gather(senders.iter().map(|it| cluster.on(it).get(routes::ALERTS, "")).collect()).await;
     let mut all = Vec::from_iter(senders.into_iter().zip(results));
     all.sort_by_key(|(_, result)| result.as_ref().map_or(2, |it| u8::from(!it.is_evaluating)));
     let (machine, first) = all.remove(0);

@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use http::Method;
 use proa_admin_model::keys::{Request, Step, bootstrap_key};
-use proa_admin_model::status::{Report, reachable};
-use proa_admin_model::{context::Context, inventory::Machine, route::Route};
+use proa_admin_model::routes;
 use proa_fleet_client::{OWN_CLIENT, client};
 use proa_fleet_model::api::{self, MachinePage, Unit, UnitStatePage};
 use proa_fleet_model::unit_file::UnitFile;
 use proa_key::ClusterKey;
+use proa_machine_api::status::{Report, reachable};
+use proa_machine_api::{About, Error, Result, context::Context, inventory::Machine};
+use proa_machine_client::{Cluster, Consent, SETTLE_TIMEOUT, observe, retry, say, wire};
 use serde::de::DeserializeOwned;
 
 use crate::identity::{self, KeyFile};
-use crate::power::{SETTLE_TIMEOUT, new_problems};
 use crate::rotation::{self, RESUME};
-use crate::{About, Cluster, Consent, Error, Result, contexts, observe, retry, say, wire};
+use crate::{contexts, power::new_problems};
 
 const FLEET_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a machine's daemons to begin their restart.
@@ -89,7 +90,7 @@ async fn all_running(cluster: &Cluster) -> Result<Vec<Report>> {
 async fn restart_with(cluster: &Cluster, machine: &Machine, step: Step) -> Result {
     let peer = cluster.on(machine);
     let before = peer.status().await?;
-    peer.call::<()>(Route::Key, "", &Request { step, key: None }).await?;
+    peer.call(routes::KEY, "", &Request { step, key: None }).await?;
     tokio::time::sleep(RESTART_DELAY).await;
     retry(SETTLE_TIMEOUT, || async { new_problems(&before, &peer.status().await?).about(&machine.name) })
         .await
@@ -210,7 +211,7 @@ pub async fn disable(cluster: &Cluster, consent: Consent) -> Result<bool> {
         restart_with(cluster, machine, Step::Open).await.map_err(|error| error.hint(RESUME))?;
     }
     for machine in &machines {
-        cluster.on(machine).call::<()>(Route::Key, "", &Request { step: Step::Remove, key: None }).await?;
+        cluster.on(machine).call(routes::KEY, "", &Request { step: Step::Remove, key: None }).await?;
         say(format!("{}: authentication is disabled", machine.name));
         // Its API is gone, so its member's return cannot be observed.
         tokio::time::sleep(2 * RESTART_DELAY).await;

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use proa_admin_model::config::{Apply, Change, Plan, TrialState};
-use proa_admin_model::{inventory::Machine, quorum::Members, redact::redact, route::Route, status::Status};
+use proa_admin_model::{quorum::Members, redact::redact, routes};
+use proa_machine_api::route::{Json, Route};
+use proa_machine_api::{Error, Result, inventory::Machine, status::Status};
+use proa_machine_client::{Cluster, Consent, observe, random_id, say};
 
 use crate::power::{BOOT_TIMEOUT, Shutdown, new_problems, start_reboot};
-use crate::{Cluster, Consent, Error, Result, observe, random_id, say};
 
 /// The default time in which a machine must become healthy with its new settings.
 pub const DEFAULT_TIMEOUT_S: u64 = 180;
@@ -31,8 +33,7 @@ impl Rollout {
     /// # Errors
     /// The first machine that rejects or reverts it. Earlier machines keep it.
     pub async fn run(&self, cluster: &Cluster, machines: &[Machine], consent: Consent) -> Result {
-        let plans =
-            machines.iter().map(|it| cluster.on(it).call::<Plan>(Route::PlanConfig, "", &self.change));
+        let plans = machines.iter().map(|it| cluster.on(it).call(routes::PLAN_CONFIG, "", &self.change));
         let plans: Vec<Plan> = observe::gather(plans.collect()).await.into_iter().collect::<Result<_>>()?;
         let warnings: BTreeSet<&String> = plans.iter().flat_map(|plan| &plan.warnings).collect();
         warnings.into_iter().for_each(|warning| say(format!("warning: {warning}")));
@@ -88,11 +89,11 @@ impl Rollout {
             machine.name, self.timeout_s
         ));
         let apply = Apply { id: id.clone(), change: self.change.clone(), timeout_s: self.timeout_s };
-        let plan: Plan = peer.call(Route::ApplyConfig, "", &apply).await?;
+        let plan: Plan = peer.call(routes::APPLY_CONFIG, "", &apply).await?;
         if plan.reboot
             && let Err(error) = start_reboot(cluster, machine, self.shutdown).await
         {
-            return peer.call::<()>(Route::RevertConfig, &id, &()).await.and(Err(error));
+            return peer.call(routes::REVERT_CONFIG, &id, &()).await.and(Err(error));
         }
         let period = if plan.reboot || !plan.restart.is_empty() { STABLE_PERIOD } else { Duration::ZERO };
         let deadline = Instant::now() + Duration::from_secs(self.timeout_s) + BOOT_TIMEOUT;
@@ -113,7 +114,7 @@ impl Rollout {
                 Some((Some((_, TrialState::Active)), status)) => match new_problems(&before, status) {
                     Ok(())
                         if since.elapsed() >= period
-                            && peer.call::<()>(Route::ConfirmConfig, &id, &()).await.is_ok() =>
+                            && peer.call(routes::CONFIRM_CONFIG, &id, &()).await.is_ok() =>
                     {
                         return Ok(());
                     }
@@ -146,7 +147,7 @@ fn describe(machine: &Machine, plan: &Plan) -> String {
 ///
 /// # Errors
 /// It has none.
-pub async fn resolve(cluster: &Cluster, machine: &Machine, route: Route) -> Result {
+pub async fn resolve(cluster: &Cluster, machine: &Machine, route: Route<(), Json<()>>) -> Result {
     let trial = cluster.on(machine).status().await?.trial;
     cluster
         .on(machine)

@@ -4,10 +4,12 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use proa_admin_model::context::{Context, Contexts};
+use proa_machine_api::context::{Context, Contexts};
+use proa_machine_api::{About, Result};
+use proa_machine_client::{Cluster, now_unix_ms, say, wire::Temporary};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{About, Cluster, Result, identity, now_unix_ms, say, wire::Temporary};
+use crate::identity;
 
 const FILE: &str = "contexts.json";
 

@@ -2,12 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use proa_admin_model::{age, context::EXPIRY_WARNING_S};
 use proa_base::{file::replace_secret, random::random, text::decode_any};
 use proa_key::{Authority, ClusterKey, Keys, Person, Role};
-use proa_net::tls::{ClientTls, Pass, certificates, common_name, read_keys, x509::Certificate};
+use proa_machine_api::{About, Result, age, context::EXPIRY_WARNING_S};
+use proa_machine_client::now_unix_ms;
+use proa_transport::tls::x509::Certificate;
+use proa_transport::tls::{ClientTls, Pass, certificates, common_name, read_keys};
 
-use crate::{About, Result, contexts::variable, now_unix_ms};
+use crate::contexts::variable;
 
 /// The same as the default of `proa-key issue`.
 const VALIDITY_S: u64 = 365 * 86_400;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::{About, Result};
+use proa_machine_api::{About, Result};
 
 const SECTOR_BYTES: u64 = 512;
 /// Source of both: the UEFI specification, "GPT Header".

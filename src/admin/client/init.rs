@@ -6,13 +6,14 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proa_admin_model::context::Context;
 use proa_base::file::replace_secret;
 use proa_key::ClusterKey;
+use proa_machine_api::{About, Result, context::Context};
+use proa_machine_client::say;
 
+use crate::contexts;
 use crate::identity::{self, KeyFile};
 use crate::image_format::{Format, check_complete};
-use crate::{About, Result, contexts, say};
 
 /// The contents of a new cluster's directory.
 pub struct Init {
@@ -113,8 +114,10 @@ impl Init {
             Format::Qcow2 => "proa.qcow2",
             Format::Iso => "proa.iso",
         };
-        let (output, work) =
-            (self.directory.join(name), self.directory.join(format!(".{}", crate::random_id()?)));
+        let (output, work) = (
+            self.directory.join(name),
+            self.directory.join(format!(".{}", proa_machine_client::random_id()?)),
+        );
         if output.exists() {
             return Err(format!("{} exists; remove it to create it again", output.display()).into());
         }

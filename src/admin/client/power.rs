@@ -2,21 +2,18 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use proa_admin_model::status::{Status, reachable};
-use proa_admin_model::{inventory::Machine, quorum::Members, retirement, route::Route, task::Task};
+use proa_admin_model::{quorum::Members, retirement, routes};
 use proa_fleet_model::cordon::Cordon;
-use proa_volume_model::{disk::Disk, inventory::Volume};
+use proa_machine_api::status::{Status, reachable};
+use proa_machine_api::{About, Code, Result, inventory::Machine, task::Task};
+use proa_machine_client::{Cluster, Consent, SETTLE_TIMEOUT, observe, retry, say};
+use proa_volume_model::inventory::Volume;
 use serde_json::json;
-
-use crate::{About, Cluster, Consent, Result, UNREACHABLE, observe, retry, say, volumes};
 
 /// Servers can take ten minutes to boot, after a drain of ten minutes.
 pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The same as the default of `update.drain-timeout`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time for daemons to restart, or for a stopped machine's lease to expire.
-pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// The care with which a machine is shut down.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
@@ -36,14 +33,15 @@ pub(crate) fn new_problems(before: &Status, now: &Status) -> Result {
 /// Runs a task that ends with a shutdown, which may kill it or its connection.
 async fn shut_down(cluster: &Cluster, machine: &Machine, task: Task) -> Result {
     let peer = cluster.on(machine);
-    let response =
-        peer.send(peer.request(Route::Task, ""), crate::wire::full(serde_json::to_vec(&task)?)).await?;
+    let response = peer
+        .send(peer.request(routes::TASK, ""), proa_machine_client::wire::full(serde_json::to_vec(&task)?))
+        .await?;
     match peer.lines(response.into_body(), |line| say(format!("{}: {line}", machine.name))).await {
         Ok(1..128) => {
             Err(format!("{}: the shutdown failed; --force skips the reboot lock and the drain", machine.name)
                 .into())
         }
-        Err(error) if error.status != UNREACHABLE => Err(error),
+        Err(error) if error.code != Code::Unreachable => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -95,12 +93,12 @@ pub async fn reboot(cluster: &Cluster, machines: &[Machine], shutdown: Shutdown,
 async fn drain(cluster: &Cluster, machine: &Machine, reason: &str) -> Result<bool> {
     say(format!("{}: draining", machine.name));
     let path = format!("v1/cordons/{}", machine.id);
-    let previous = cluster.any().get::<Cordon>(Route::Fleet, &path).await.ok().map(|it| it.record.reason);
+    let previous = cluster.any().get_from_fleet::<Cordon>(&path).await.ok().map(|it| it.record.reason);
     let body = json!({"drain": true, "reason": previous.as_deref().unwrap_or(reason)});
-    cluster.delegate(Route::Fleet, "PUT", &path, Some(body)).await?;
+    cluster.delegate(routes::FLEET, "PUT", &path, Some(body)).await?;
     let last = std::sync::Mutex::new(String::new());
     let drained = retry(DRAIN_TIMEOUT, || async {
-        let Cordon { mut remaining, disruption, .. } = cluster.any().get(Route::Fleet, &path).await?;
+        let Cordon { mut remaining, disruption, .. } = cluster.any().get_from_fleet(&path).await?;
         let peer = disruption.into_iter().flat_map(|it| it.peers).find(|it| it.is_awaited);
         let line = match (remaining.pop(), peer) {
             (Some(unit), _) => {
@@ -183,22 +181,19 @@ pub async fn power_off(
 
 /// The data that erasing a machine destroys, as lines of a plan.
 async fn losses(cluster: &Cluster, machine: &Machine, discarded: &[String]) -> Result<Vec<String>> {
-    let (name, mut listed) = (&machine.name, volumes::list(cluster).await?);
+    let (name, mut listed) = (&machine.name, proa_volume_operations_client::list(cluster).await?);
     listed.retain(|it| it.machine.to_string() == machine.id);
-    let disk = match cluster.on(machine).get(Route::Disk, "").await {
-        Err(error) if error.status == 404 => Disk::default(),
-        result => result?,
-    };
+    let disk = cluster.on(machine).get(routes::DISK, "").await?;
     if !disk.jobs.is_empty() {
         return Err(format!("{name} takes part in a volume operation; see proactl volume status").into());
     }
     let mut plan = retirement::losses(&listed, &disk, discarded).map_err(|kept| {
         format!("{name} has the data of {}; for each, run proactl volume move {1} --to MACHINE, or pass --discard {1}", kept.join(", "), kept[0])
     })?;
-    let trash = volumes::trash::list(cluster, std::slice::from_ref(machine)).await;
-    plan.extend(
-        trash.iter().map(|(_, it)| format!("Destroy the copy of {} in the trash.", volumes::trash::name(it))),
-    );
+    let trash = proa_volume_operations_client::trash::list(cluster, std::slice::from_ref(machine)).await;
+    plan.extend(trash.iter().map(|(_, it)| {
+        format!("Destroy the copy of {} in the trash.", proa_volume_operations_client::trash::name(it))
+    }));
     Ok(plan)
 }
 
@@ -226,6 +221,14 @@ pub async fn retire(
         )
         .into());
     }
+    let settings = proa_backup_client::commands::overview(cluster).await?.settings;
+    if let Some(target) = settings.filter(|it| !own.is_empty() && it.is_on(&machine.id)) {
+        return Err(format!(
+            "{name} has all backups, in {}; first set another backup target, or run proactl backup target remove",
+            target.location
+        )
+        .into());
+    }
     let mut plan = if own.is_empty() { Vec::new() } else { losses(cluster, machine, discarded).await? };
     plan.push(match own.is_empty() {
         true => format!("Remove {name} from the cluster. It is unreachable, so its disk is NOT erased: rotate the key unless it is destroyed."),
@@ -242,14 +245,14 @@ pub async fn retire(
         losses(cluster, machine, discarded).await?;
     }
     if let Some((other, member)) = other.zip(machine.member.as_ref()) {
-        retry(Duration::from_secs(20), || other.call::<()>(Route::RemoveMember, member, &())).await?;
+        retry(Duration::from_secs(20), || other.call(routes::REMOVE_MEMBER, member, &())).await?;
     }
     if !own.is_empty() {
-        cluster.on(machine).call::<()>(Route::Wipe, &machine.id, &()).await?;
+        cluster.on(machine).call(routes::WIPE, &machine.id, &()).await?;
         say(format!("{name}: erasing its disk; it powers off when that is complete"));
     }
     if let Some(other) = other {
-        retry(SETTLE_TIMEOUT, || other.call::<()>(Route::Forget, &machine.id, &())).await?;
+        retry(SETTLE_TIMEOUT, || other.call(routes::FORGET, &machine.id, &())).await?;
         // A volume that a service still needs keeps its record, so that the service waits for an import.
         let is_obsolete = |it: &&Volume| {
             it.machine.to_string() == machine.id
@@ -257,8 +260,12 @@ pub async fn retire(
                 && it.has_data()
                 && discarded.contains(&it.name)
         };
-        for volume in volumes::list(cluster).await.unwrap_or_default().iter().filter(is_obsolete) {
-            volumes::forget(cluster, volume).await.unwrap_or_else(|error| eprintln!("warning: {error}"));
+        for volume in
+            proa_volume_operations_client::list(cluster).await.unwrap_or_default().iter().filter(is_obsolete)
+        {
+            proa_volume_operations_client::forget(cluster, volume)
+                .await
+                .unwrap_or_else(|error| eprintln!("warning: {error}"));
         }
     }
     say(format!("{name}: removed from the cluster"));

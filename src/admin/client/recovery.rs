@@ -2,22 +2,27 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
-use proa_admin_model::backup::{Archive, Manifest};
-use proa_admin_model::inventory::{self, Machine};
-use proa_admin_model::keys::WrappingKeys;
-use proa_admin_model::recovery::{self, Operation, Progress, Request, Source, Stage, Step};
-use proa_admin_model::status::{Report, reachable, unreachable};
-use proa_admin_model::{route::Route, view::View, volumes::successors};
+use proa_admin_model::recovery::{self, Request, Step};
+use proa_admin_model::routes;
+use proa_backup_client::commands::back_up_cluster;
+use proa_backup_client::restore::{Backups, LEASE_TIMEOUT};
+use proa_backup_client::restore_cluster::{Afterwards, Prepared, Restore};
+use proa_backup_client::snapshots::{self, Directory};
+use proa_backup_client::{commands::call, restore_volumes::Volumes};
+use proa_backup_model::manifest::{Archive, Manifest};
+use proa_backup_model::{api, successors::successors};
 use proa_base::percent::component;
 use proa_fleet_model::service::volumes::restore::Reports;
+use proa_machine_api::inventory::{self, Machine};
+use proa_machine_api::recovery::{Operation, Progress, Source, Stage};
+use proa_machine_api::status::{Report, reachable, unreachable};
+use proa_machine_api::{About, Code, Result, WrappingKeys, view::View};
+use proa_machine_client::wire::{self, Temporary};
+use proa_machine_client::{Cluster, Consent, SETTLE_TIMEOUT, now_unix_ms, observe, random_id, retry, say};
 
-use crate::backup::{self, Directory};
-use crate::power::SETTLE_TIMEOUT;
-use crate::restore_volumes::Volumes;
 use crate::rotation::RESUME;
-use crate::wire::{self, Temporary};
-use crate::{About, Cluster, Consent, Result, now_unix_ms, observe, random_id, retry, say, volumes};
 
 struct Recovery<'a> {
     cluster: &'a Cluster,
@@ -85,19 +90,21 @@ impl<'a> Recovery<'a> {
                 None
             },
         };
-        self.cluster.on(machine).call(Route::Recover, "", &request).await
+        self.cluster.on(machine).call(routes::RECOVER, "", &request).await
     }
 
     async fn disks(&self) -> Result<Reports> {
         let results = observe::gather(
-            self.machines.iter().map(|it| self.cluster.on(it).get(Route::Disk, "")).collect(),
+            self.machines.iter().map(|it| self.cluster.on(it).get(routes::DISK, "")).collect(),
         );
         let mut disks = Reports::new();
         for (machine, result) in self.machines.iter().zip(results.await) {
             match result {
                 Ok(disk) => drop(disks.insert(machine.id.parse()?, disk)),
-                Err(error) if error.status == crate::UNREACHABLE => return Err(error),
-                // An earlier release, or broken container storage.
+                Err(error) if matches!(error.code, Code::Unreachable | Code::Unavailable) => {
+                    return Err(error);
+                }
+                // Broken container storage.
                 Err(error) => eprintln!("warning: cannot check the volumes of {error}"),
             }
         }
@@ -158,7 +165,7 @@ impl<'a> Recovery<'a> {
             .filter(|lost| self.machines.iter().all(|it| it.id != lost.id))
         {
             say(format!("{}: removing it once its lease has expired", lost.name));
-            let forget = || self.cluster.on(&self.seed).call::<()>(Route::Forget, &lost.id, &());
+            let forget = || self.cluster.on(&self.seed).call(routes::FORGET, &lost.id, &());
             if let Err(error) = retry(SETTLE_TIMEOUT, forget).await {
                 eprintln!("warning: {} was not removed: {error}", lost.name);
             }
@@ -198,9 +205,9 @@ async fn collect(
             path if path.is_dir() => Directory::read(path)?,
             path if path.is_file() => snapshot(path, wire::digest(path)?, None),
             _ => {
-                let (machine, backup) = backup::find(reports, source)?;
+                let (machine, backup) = snapshots::find(reports, source)?;
                 let body =
-                    cluster.on(&machine).open(Route::ReadBackup, &component(source)).await?.into_body();
+                    cluster.on(&machine).open(routes::READ_BACKUP, &component(source)).await?.into_body();
                 let sha256 = wire::save(body, download, 0o600).await?;
                 Manifest {
                     created_unix_s: Some(backup.created_unix_s),
@@ -233,7 +240,7 @@ pub async fn restore(
     key_file: Option<&Path>,
     consent: Consent,
 ) -> Result {
-    let key = key_file.map(proa_net::tls::read_keys).transpose()?.map(|keys| keys.own);
+    let key = key_file.map(proa_transport::tls::read_keys).transpose()?.map(|keys| keys.own);
     let (reports, download) = (
         observe::all(cluster).await?,
         Temporary(std::env::temp_dir().join(format!("proa-{}.db", random_id()?))),
@@ -244,20 +251,47 @@ pub async fn restore(
     replace_store(cluster, reports, restore, consent, async || Ok(())).await
 }
 
-/// The input of [`replace_store`].
-pub(crate) struct Restore {
-    pub manifest: Manifest,
-    /// The cluster key of the snapshot's secrets, if the machines lack it.
-    pub key: Option<proa_key::ClusterKey>,
-    pub wrapping_keys: WrappingKeys,
-    /// Further lines of the plan.
-    pub notes: Vec<String>,
-    /// The snapshot at the target that has the images, in place of those in the manifest.
-    pub images: Option<proa_admin_model::restic::api::Origin>,
+/// Replaces the store with a backup at a target, and imports the volumes that no machine has.
+///
+/// # Errors
+/// See [`restore`].
+pub async fn restore_from_target(
+    cluster: &Cluster,
+    backups: Backups<'_>,
+    afterwards: Afterwards,
+    consent: Consent,
+) -> Result {
+    let Prepared { restore, setup, file: _file } = backups.prepare_cluster(afterwards).await?;
+    let adopt_target = async || match afterwards {
+        Afterwards::Undecided | Afterwards::TakeOver => {
+            call::<Vec<String>>(cluster.any(), &api::Request::Set(setup.clone())).await.map(drop)
+        }
+        Afterwards::Stop => {
+            // A copy's heartbeats would hide an outage of the original.
+            crate::alerts::remove(cluster).await?;
+            call(cluster.any(), &api::Request::Remove).await
+        }
+    };
+    replace_store(cluster, observe::all(cluster).await?, restore, consent, adopt_target).await?;
+    if afterwards == Afterwards::Stop || consent == Consent::DryRun {
+        return Ok(());
+    }
+    // The restored store has the original's records of these machines, with their versions, until their leases expire.
+    let timeout = if afterwards == Afterwards::TakeOver { LEASE_TIMEOUT } else { Duration::ZERO };
+    match retry(timeout, || back_up_cluster(cluster)).await {
+        Ok(()) => say("The backups continue, and this cluster's key opens them."),
+        Err(error) if afterwards == Afterwards::Undecided => {
+            eprintln!("warning: the cluster makes no backups: {error}")
+        }
+        Err(error) => {
+            return Err(format!("the cluster is restored, but its first backup has failed: {error}").into());
+        }
+    }
+    Ok(())
 }
 
 /// Restores a snapshot and its volumes. `then` runs on the new store, while scheduled backups still pause.
-pub(crate) async fn replace_store(
+async fn replace_store(
     cluster: &Cluster,
     reports: Vec<Report>,
     Restore { manifest, key, wrapping_keys, notes, images }: Restore,
@@ -267,7 +301,7 @@ pub(crate) async fn replace_store(
     let Manifest { store, key: needed, volumes: exports, created_unix_s, images: blobs, .. } = manifest;
     let snapshot =
         store.ok_or("no snapshot was specified; to restore only volumes, use proactl volume import")?;
-    let contents = crate::snapshot::inspect(&snapshot.file).about(&snapshot.file)?;
+    let contents = proa_backup_client::inspect::inspect(&snapshot.file).about(&snapshot.file)?;
     let is_known = |name: &String| {
         key.as_ref().is_some_and(|key| key.cluster() == *name)
             || wrapping_keys.contains_key(name)
@@ -298,16 +332,11 @@ pub(crate) async fn replace_store(
         machines: &available,
         successors: successors(&lost, &available),
     };
-    if !(exports.is_empty() && current.volumes.is_empty())
-        && cluster.on(&recovery.seed).open(Route::Trash, "").await.is_err_and(|it| it.status == 404)
-    {
-        return Err(format!(
-            "{} runs an earlier release; update it, or use that release's proactl",
-            recovery.seed.name
-        )
-        .into());
-    }
-    let listed = if current.machines.is_empty() { None } else { volumes::list(cluster).await.ok() };
+    let listed = if current.machines.is_empty() {
+        None
+    } else {
+        proa_volume_operations_client::list(cluster).await.ok()
+    };
     let mut plan = recovery.describe(format!(
         "Replace the store of {} machines with the snapshot from {}. All later changes are undone.",
         available.len(),
@@ -324,10 +353,10 @@ pub(crate) async fn replace_store(
     {
         cluster
             .on(&recovery.seed)
-            .upload::<String>(Route::StageSnapshot, "", wire::open(snapshot.file.as_ref()).await?.0)
+            .upload(routes::STAGE_SNAPSHOT, "", wire::open(snapshot.file.as_ref()).await?.0)
             .await?;
     }
-    crate::restore_images::run(cluster.on(&recovery.seed), &blobs, images).await?;
+    proa_backup_client::restore_images::run(cluster.on(&recovery.seed), &blobs, images).await?;
     data.import_global().await?;
     let mut failures = 0;
     let settle = async || {

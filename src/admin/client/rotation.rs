@@ -3,13 +3,15 @@
 use std::path::Path;
 
 use proa_admin_model::keys::{Request, Step};
-use proa_admin_model::status::{reachable, unreachable};
-use proa_admin_model::{context::Context, inventory::Machine, rotation, route::Route};
+use proa_admin_model::{rotation, routes};
+use proa_backup_client::snapshots;
 use proa_key::ClusterKey;
-use proa_net::tls::{STALE_FOR, read_keys};
+use proa_machine_api::status::{reachable, unreachable};
+use proa_machine_api::{Result, context::Context, inventory::Machine};
+use proa_machine_client::{Cluster, Consent, observe, say};
+use proa_transport::tls::{STALE_FOR, read_keys};
 
 use crate::identity::{self, KeyFile};
-use crate::{Cluster, Consent, Result, backup, observe, say};
 
 pub(crate) const RESUME: &str = "run the same command again to resume";
 
@@ -44,6 +46,7 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
             .identity()
             .map(|it| format!("Reissue your identity in {}, and keep the old one next to it.", it.display())),
     );
+    plan.extend(proa_backup_client::commands::plan_new_key(cluster).await?);
     plan.extend(unreachable(&reports).map(|it| {
         format!("{} is unreachable and will be locked out. When it is back, run: proactl key readmit --key-file {} {}", it.name, path.display(), it.address)
     }));
@@ -83,10 +86,10 @@ pub(crate) async fn run(cluster: &Cluster, machines: &[Machine], key: &ClusterKe
         });
     }
     cluster.identity().map_or(Ok(()), identity::finish)?;
-    if let Err(error) = backup::create(cluster).await {
+    if let Err(error) = snapshots::create(cluster).await {
         eprintln!("warning: there is no backup with the new key yet: {error}");
     }
-    if let Err(error) = crate::restic::follow_key(cluster).await {
+    if let Err(error) = proa_backup_client::commands::follow_key(cluster).await {
         eprintln!(
             "warning: the new key does not open the backups at the target yet, so keep the old one until proactl \
              backup run succeeds: {error}"
@@ -98,7 +101,7 @@ pub(crate) async fn run(cluster: &Cluster, machines: &[Machine], key: &ClusterKe
 async fn step(cluster: &Cluster, machines: &[Machine], step: Step, key: &ClusterKey) -> Result {
     let request = Request { step, key: Some(key.reveal()) };
     let results =
-        observe::gather(machines.iter().map(|it| cluster.on(it).call(Route::Key, "", &request)).collect());
+        observe::gather(machines.iter().map(|it| cluster.on(it).call(routes::KEY, "", &request)).collect());
     results.await.into_iter().collect::<Result>()?;
     // The daemons reload the key file at this interval.
     tokio::time::sleep(2 * STALE_FOR).await;
@@ -140,7 +143,7 @@ pub async fn readmit(
     if consent.approves(&cluster.context, &[plan])? {
         let request = Request { step: Step::Finish, key: Some(key.reveal()) };
         // The change closes the old identity's connection, which can happen before the response.
-        if let Err(error) = machine.any().call::<()>(Route::Key, "", &request).await
+        if let Err(error) = machine.any().call(routes::KEY, "", &request).await
             && !uses_only(cluster, &endpoint, &key).await
         {
             return Err(error);

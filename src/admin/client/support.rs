@@ -6,13 +6,14 @@ use std::path::Path;
 
 use flate2::{Compression, write::GzEncoder};
 use proa_admin_model::logs::{DAEMONS, Query};
-use proa_admin_model::{
-    config::Entry, doctor::diagnose, inventory::Machine, redact::redact, route::Route, task::Task,
-};
+use proa_admin_model::{config::Entry, doctor::diagnose, redact::redact, routes};
+use proa_machine_api::route::{Json, Route, Stream};
+use proa_machine_api::{About, Result, inventory::Machine, task::Task};
+use proa_machine_client::{Cluster, Peer, now_unix_ms, observe};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{About, Cluster, Peer, Result, now_unix_ms, observe};
+use crate::diagnosis;
 
 const LOG_LINES: Option<u32> = Some(5000);
 
@@ -21,7 +22,7 @@ const LOG_LINES: Option<u32> = Some(5000);
 /// # Errors
 /// The file exists or cannot be written. A machine that does not respond is noted in the archive.
 pub async fn write(cluster: &Cluster, machines: &[Machine], path: &Path) -> Result {
-    let observation = observe::everything(cluster).await?;
+    let observation = diagnosis::everything(cluster).await?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path).about(path.display())?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     let mut add = |name: &str, text: String| {
@@ -75,20 +76,17 @@ async fn collect(peer: Peer<'_>) -> [(&'static str, Result<String>); 4] {
         false => format!("{}={:?}  ({})\n", it.name, it.value, it.source),
     };
     [
-        (
-            "settings.txt",
-            peer.get::<Vec<Entry>>(Route::Config, "").await.map(|all| all.into_iter().map(line).collect()),
-        ),
-        ("system.txt", output(peer, Route::Task, &Task::Describe).await),
-        ("daemons.log", output(peer, Route::Logs, &daemons).await),
+        ("settings.txt", peer.get(routes::CONFIG, "").await.map(|all| all.into_iter().map(line).collect())),
+        ("system.txt", output(peer, routes::TASK, &Task::Describe).await),
+        ("daemons.log", output(peer, routes::LOGS, &daemons).await),
         (
             "kernel.log",
-            output(peer, Route::Logs, &Query { kernel: true, lines: LOG_LINES, ..Query::default() }).await,
+            output(peer, routes::LOGS, &Query { kernel: true, lines: LOG_LINES, ..Query::default() }).await,
         ),
     ]
 }
 
-async fn output(peer: Peer<'_>, route: Route, request: &impl Serialize) -> Result<String> {
+async fn output<T: Serialize>(peer: Peer<'_>, route: Route<Json<T>, Stream>, request: &T) -> Result<String> {
     let mut text = String::new();
     peer.run(route, request, |line| text.extend([line, "\n"])).await?;
     Ok(text)

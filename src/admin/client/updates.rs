@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use proa_admin_model::inventory::{Machine, replicas};
-use proa_admin_model::status::{NEEDS_REBOOT, Report, Status, reachable};
-use proa_admin_model::{config::Change, publish, route::Route, task::Task, update_server};
+use proa_admin_model::{config::Change, publish, routes, update_server};
+use proa_machine_api::inventory::{Machine, replicas};
+use proa_machine_api::status::{NEEDS_REBOOT, Report, Status, reachable};
+use proa_machine_api::{Code, Result, task::Task};
+use proa_machine_client::{Cluster, Consent, observe, say};
 
 use crate::config::{DEFAULT_TIMEOUT_S, Rollout};
 use crate::power::{Shutdown, start_reboot, wait_for_boot};
-use crate::{Cluster, Consent, Result, observe, say};
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -42,7 +43,7 @@ pub async fn prepare(cluster: &Cluster, machines: &[Machine]) -> Result {
     let replicate = async |machine: &Machine| {
         let result = tokio::time::timeout(
             REPLICATION_TIMEOUT,
-            cluster.on(machine).call::<()>(Route::SyncPackages, "", &()),
+            cluster.on(machine).call(routes::SYNC_PACKAGES, "", &()),
         )
         .await;
         if let Err(error) =
@@ -155,7 +156,7 @@ pub async fn switch(cluster: &Cluster, machines: &[Machine], task: &Task) -> Res
             false => start_reboot(cluster, machine, Shutdown::Graceful).await?,
         }
         wait_for_boot(cluster, machine, &before).await?;
-        let after = crate::retry(STALL_TIMEOUT, || async {
+        let after = proa_machine_client::retry(STALL_TIMEOUT, || async {
             Some(peer.status().await?)
                 .filter(|it| it.is_proven)
                 .ok_or_else(|| format!("{name} has not passed its health check").into())
@@ -180,18 +181,18 @@ pub async fn retry(cluster: &Cluster, app: &str, version: &str) -> Result {
     let (view, reports) = (cluster.view().await?, observe::all(cluster).await?);
     match cluster
         .delegate(
-            Route::Updates,
+            routes::UPDATES,
             "DELETE",
             &format!("{app}/failed/{}", proa_base::percent::component(version)),
             None,
         )
         .await
     {
-        Err(error) if error.status != 404 => return Err(error),
+        Err(error) if error.code != Code::NotFound => return Err(error),
         Ok(_) | Err(_) => {}
     }
     // It fails if the version is not blocked.
-    cluster.any().run(Route::Task, &Task::UnblockVersion(version.to_owned()), |_| {}).await?;
+    cluster.any().run(routes::TASK, &Task::UnblockVersion(version.to_owned()), |_| {}).await?;
     for (machine, _) in
         reachable(&reports).filter(|(_, it)| it.version != version && it.update.state == "idle")
     {
@@ -199,7 +200,7 @@ pub async fn retry(cluster: &Cluster, app: &str, version: &str) -> Result {
     }
     for rollout in view.rollouts.iter().filter(|it| it.version == version && it.halt.is_some()) {
         cluster
-            .delegate(Route::Updates, "POST", &format!("{app}/groups/{}/clear", rollout.group), None)
+            .delegate(routes::UPDATES, "POST", &format!("{app}/groups/{}/clear", rollout.group), None)
             .await?;
     }
     say(format!("Version {version} can be installed again."));

@@ -5,16 +5,17 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use proa_admin_client::{About, Error, Result};
 use proa_admin_model::alerts::{self, Alert, Evaluator, Ledger, SECRET, State, Target};
-use proa_admin_model::{inventory::replicas, route::Route};
+use proa_admin_model::routes;
 use proa_base::utc::now_unix_s;
+use proa_machine_api::{About, Error, Result, inventory::replicas};
+use proa_machine_host::peers;
+use proa_machine_host::system::{self, lock, machine_id, probe};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
-use crate::system::{self, lock, machine_id, probe};
-use crate::{daemon::Daemon, observer, peers};
+use crate::{daemon::Daemon, observer};
 
 /// A copy of the secret, for when there is no quorum.
 const TARGET_FILE: &str = "/var/lib/proa/alert-target.json";
@@ -116,10 +117,9 @@ async fn request(url: &str, body: Option<&Value>) -> Result {
 
 /// Exchanges ledgers with the other candidates. Returns whether this machine is the first of those that take part.
 async fn exchange(daemon: &Daemon) -> bool {
-    let (own, inventory, ledger) = (machine_id(), lock(&daemon.inventory).clone(), state().ledger);
-    let others = Vec::from_iter(replicas(&inventory).into_iter().filter(|it| it.id != own && it.has_images));
-    let requests =
-        others.iter().map(|it| probe(peers::call::<State>(daemon, it, Route::ShareAlerts, "", &ledger)));
+    let (own, inventory, ledger) = (machine_id(), daemon.inventory().to_vec(), state().ledger);
+    let others = Vec::from_iter(replicas(&inventory).into_iter().filter(|it| it.id != own));
+    let requests = others.iter().map(|it| probe(peers::call(daemon, it, routes::SHARE_ALERTS, "", &ledger)));
     let mut is_first = true;
     for (machine, state) in others.iter().zip(join_all(requests).await) {
         let Ok(state) = state else { continue };
@@ -169,8 +169,7 @@ async fn notify(
 
 /// The target from the store, or else the last known one. Machines that are not candidates have none.
 async fn refresh(daemon: &Daemon, known: Option<Target>) -> Option<Target> {
-    let current =
-        if crate::inventory::is_replica(daemon) { probe(read_target(daemon)).await } else { Ok(None) };
+    let current = if daemon.is_replica() { probe(read_target(daemon)).await } else { Ok(None) };
     let Ok(current) = current else { return known };
     if current != known
         && let Err(error) = probe(system::save(TARGET_FILE, &current)).await

@@ -8,13 +8,12 @@ use std::io::{self, Read};
 use std::os::fd::FromRawFd;
 use std::time::Duration;
 
-use proa_admin_client::Result;
 use proa_admin_model::logs::{AuditEntry, DAEMONS};
+use proa_machine_api::Result;
+use proa_machine_host::system;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader, Interest, unix::AsyncFd};
-
-use crate::system;
 
 const FILE: &str = "/var/lib/proa/audit.json";
 /// About 2 MiB.

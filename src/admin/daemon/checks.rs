@@ -5,13 +5,13 @@ use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use proa_admin_client::{Result, identity};
-use proa_admin_model::status::Checks;
+use proa_admin_client::identity;
+use proa_machine_api::{Result, status::Checks};
+use proa_machine_host::system::{blocking, output, probe, property, read, systemctl};
 use proa_network_model::{VXLAN_INTERFACE, state::Tunnel};
 use tokio::sync::Mutex;
 
 use crate::daemon::Daemon;
-use crate::system::{blocking, output, probe, property, read, systemctl};
 
 const DISK_PROBE_FILE: &str = "/var/lib/proa/fsync-probe";
 /// The peers whose MTU a machine probes: the next ones by subnet, so that all machines are covered.
@@ -39,8 +39,8 @@ pub async fn run(daemon: &Daemon) -> Checks {
         .fleet()
         .ok()
         .and_then(|fleet| Some(fleet.config.etcd_tls.as_ref()?.identity.as_ref()?.0.as_path()));
-    let network = proa_network_daemon::status::read_state().ok();
-    let health = proa_network_daemon::status::read_health().unwrap_or_default();
+    let network = proa_network_client::status::read_state().ok();
+    let health = proa_network_client::status::read_health().unwrap_or_default();
     let uptime_s = proa_base::machine::uptime_s();
     let restarts = health.restarts.into_iter().map(|(unit, at_s)| (unit, uptime_s.saturating_sub(at_s)));
     Checks {
@@ -53,10 +53,10 @@ pub async fn run(daemon: &Daemon) -> Checks {
         crash_loops: crash_loops.unwrap_or_default(),
         conntrack_entries: conntrack("count"),
         conntrack_limit: conntrack("max"),
-        firewall_problem: proa_network_daemon::firewall::host::problem(),
+        firewall_problem: proa_network_client::status::firewall_problem(),
         ports_in_use: network.iter().flat_map(|it| &it.ports.in_use).map(ToString::to_string).collect(),
         shadowed_ports: network
-            .and_then(|it| proa_network_daemon::ports::shadowed(&it).ok())
+            .and_then(|it| proa_network_client::ports::shadowed(&it).ok())
             .unwrap_or_default(),
         failed_scripts: failed_scripts.unwrap_or_default(),
         certificates: files
@@ -103,7 +103,7 @@ async fn fsync_ms() -> u64 {
 }
 
 async fn overlay() -> (BTreeMap<String, String>, Vec<String>) {
-    let Ok(state) = proa_network_daemon::status::read_state() else { return Default::default() };
+    let Ok(state) = proa_network_client::status::read_state() else { return Default::default() };
     let address = |subnet| state.cluster.subnets.get(&subnet).map(|machine| machine.address.to_string());
     let id = |subnet| state.cluster.subnets.get(&subnet).map(|machine| machine.id.clone());
     let broken = state.peers.iter().filter_map(|(subnet, tunnel)| match tunnel {

@@ -6,17 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proa_admin_client::{About, Error, Result};
 use proa_admin_model::config::{
     self, Apply, Change, Current, File, FileType, MAX_FILES_BYTES, MAX_TIMEOUT_S, Plan, TrialState,
     TrialStatus,
 };
-use proa_admin_model::status::NEEDS_REBOOT;
 use proa_base::settings::Source;
 use proa_boot::config_trial::{ACTIVE_MARKER, Files, Trial, check_boot, write_files};
+use proa_machine_api::{About, Code, Error, Result, status::NEEDS_REBOOT};
+use proa_machine_host::system::{self, blocking, read, systemctl};
 use proa_provision_agent::live;
 
-use crate::system::{self, blocking, read, systemctl};
 use crate::{daemon::Daemon, effective, encryption, status};
 
 /// The paths of the files that changes have written.
@@ -55,7 +54,7 @@ fn read_files(files: &Files) -> Result<Files> {
             || total_bytes > 2 * MAX_FILES_BYTES as u64
         {
             return Err(Error::new(
-                400,
+                Code::Invalid,
                 format!("cannot replace {path}: expected a regular file of at most {MAX_FILES_BYTES} bytes"),
             ));
         }
@@ -97,17 +96,20 @@ pub async fn export(daemon: &Daemon) -> Result<Change> {
 pub async fn plan(daemon: &Daemon, change: &Change) -> Result<Prepared> {
     let Some(file) = change.user_data.clone() else { return prepare(daemon, change).await };
     if !(change.set.is_empty() && change.unset.is_empty() && change.files.is_empty()) {
-        return Err(Error::new(400, "a change cannot have both a provisioning file and other parts"));
+        return Err(Error::new(
+            Code::Invalid,
+            "a change cannot have both a provisioning file and other parts",
+        ));
     }
     let programs = daemon.programs;
     let (change, warnings) =
-        blocking(move || live::change(&file, programs).map_err(|it| Error::new(400, it))).await?;
+        blocking(move || live::change(&file, programs).map_err(|it| Error::new(Code::Invalid, it))).await?;
     let prepared = prepare(daemon, &change).await?;
     Ok(Prepared { plan: Plan { warnings, ..prepared.plan }, ..prepared })
 }
 
 async fn prepare(daemon: &Daemon, change: &Change) -> Result<Prepared> {
-    let invalid = |message: String| Error::new(400, message);
+    let invalid = |message: String| Error::new(Code::Invalid, message);
     change.validate(daemon.programs).map_err(invalid)?;
     check_overrides(daemon, change).await?;
     let (parameters, loader) = (read(PARAMETERS_FILE), config::words(&read(proa_boot::LOADER_FILE)));
@@ -128,7 +130,10 @@ async fn prepare(daemon: &Daemon, change: &Change) -> Result<Prepared> {
     new.insert(MANAGED_FILES.into(), Some(private_file(serde_json::to_vec(&managed)?)));
     // A bad setting would be blamed on the new release, and halt its rollout.
     if plan.reboot && status::update(daemon).await.state == NEEDS_REBOOT {
-        return Err(Error::new(409, "an OS update is waiting for a reboot; run proactl reboot first"));
+        return Err(Error::new(
+            Code::Conflict,
+            "an OS update is waiting for a reboot; run proactl reboot first",
+        ));
     }
     Ok(Prepared { plan, old: read_files(&new)?, new })
 }
@@ -140,7 +145,7 @@ async fn check_overrides(daemon: &Daemon, change: &Change) -> Result {
             && effective::overrides(program).await.is_some_and(|unit| unit.source(name) != Source::Default)
         {
             return Err(Error::new(
-                409,
+                Code::Conflict,
                 format!("{} is set in the unit of {}, which takes precedence", word.key, program.name),
             ));
         }
@@ -153,7 +158,7 @@ pub async fn apply(daemon: &Daemon, Apply { id, change, timeout_s }: Apply) -> R
     let _changing = daemon.changing.lock().await;
     if trial_status().is_some_and(|trial| trial.state != TrialState::Reverted) {
         return Err(Error::new(
-            409,
+            Code::Conflict,
             "another change is in progress; run proactl config confirm or proactl config revert",
         ));
     }
@@ -206,7 +211,7 @@ pub fn trial_status() -> Option<TrialStatus> {
 fn find(id: &str) -> Result<Trial> {
     Trial::load(root())
         .filter(|trial| trial.id == id)
-        .ok_or_else(|| Error::new(404, "there is no such unconfirmed change"))
+        .ok_or_else(|| Error::new(Code::NotFound, "there is no such unconfirmed change"))
 }
 
 pub async fn confirm(daemon: &Daemon, id: &str) -> Result {
@@ -214,9 +219,11 @@ pub async fn confirm(daemon: &Daemon, id: &str) -> Result {
     match trial.state {
         TrialState::Active => blocking(|| Ok(trial.confirm(root())?)).await,
         TrialState::Staged => {
-            Err(Error::new(409, "the change is not in effect yet; run proactl reboot first"))
+            Err(Error::new(Code::Conflict, "the change is not in effect yet; run proactl reboot first"))
         }
-        TrialState::Reverting | TrialState::Reverted => Err(Error::new(409, "the change was reverted")),
+        TrialState::Reverting | TrialState::Reverted => {
+            Err(Error::new(Code::Conflict, "the change was reverted"))
+        }
     }
 }
 

@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proa_admin_client::Result;
 use proa_admin_model::config::{Change, DEFAULT, Entry};
 use proa_base::cmdline;
 use proa_base::settings::{Program, Settings, Source, read_file};
+use proa_machine_api::Result;
+use proa_machine_host::system::{load, probe, read, systemctl};
 use proa_provision_agent::record::{Record, failure, notice};
 
-use crate::config::MANAGED_FILES;
-use crate::daemon::Daemon;
-use crate::system::{load, probe, read, systemctl};
+use crate::{config::MANAGED_FILES, daemon::Daemon};
 
 const USER_DATA: &str = "user data";
 
@@ -31,7 +30,7 @@ pub async fn overrides(program: &Program) -> Option<Settings> {
 
 /// A program's settings with those from its configuration file, and that file's name.
 fn from_file(daemon: &Daemon, program: &Program) -> Option<(Settings, String)> {
-    let fleet_file = proa_fleet_daemon::config::CONFIG_FILE;
+    let fleet_file = proa_fleet_registry::config::CONFIG_FILE;
     Some(match program.cmdline {
         "etcd" => daemon
             .etcd()

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use proa_admin_client::{Error, Result, unlock};
 use proa_admin_model::config::{self, Change, TrialState};
 use proa_admin_model::encryption::{
     Locked, PARAMETERS, Policy, Request, State, check_change, is_uuid, refuse_credentials,
@@ -12,9 +11,11 @@ use proa_admin_model::encryption::{
 use proa_boot::config_trial::Trial;
 use proa_boot::encryption::{self, Fallback, Removal, is_encrypted};
 use proa_key::{CipherKey, ClusterKey, Keys};
-use proa_net::tls::read_keys;
+use proa_machine_api::{Code, Error, Result};
+use proa_machine_client::unlock;
+use proa_machine_host::system::{blocking, lock, read};
+use proa_transport::tls::read_keys;
 
-use crate::system::{blocking, lock, read};
 use crate::{daemon::Daemon, keys};
 
 /// The interval between looks at the keys, the parameters and the list of data disks.
@@ -118,18 +119,20 @@ pub fn check(change: &Change, parameters: &str) -> std::result::Result<(), Strin
 
 /// Forwards a request to a locked machine. A key in it is encrypted to that machine.
 pub async fn relay(daemon: &Daemon, id: &str, request: &Request) -> Result<Locked> {
-    let endpoint = lock(&daemon.inventory).iter().find(|it| it.id == id).map(|it| it.endpoint());
-    // Not UNREACHABLE, for which a client would try its other endpoints.
-    let result = unlock::send(&endpoint.ok_or_else(|| Error::new(404, "no such machine"))?, request).await;
-    result.map_err(|error| Error::new(409, error.message))
+    let endpoint = daemon.inventory().iter().find(|it| it.id == id).map(|it| it.endpoint());
+    // Not `Unreachable`, for which a client would try its other endpoints.
+    let result =
+        unlock::send(&endpoint.ok_or_else(|| Error::new(Code::NotFound, "no such machine"))?, request).await;
+    result.map_err(|error| Error::new(Code::Conflict, error.message))
 }
 
 /// A disk's recovery keys, by the name of their cluster key. That may be a retired one.
 pub fn recovery_keys(daemon: &Daemon, uuid: &str) -> Result<BTreeMap<String, String>> {
     if !is_uuid(uuid) {
-        return Err(Error::new(400, "the path must end with a disk's UUID"));
+        return Err(Error::new(Code::Invalid, "the path must end with a disk's UUID"));
     }
-    Ok(keys::wrapping_keys(daemon)?
+    Ok(daemon
+        .wrapping_keys()?
         .into_iter()
         .map(|(name, key)| (name, CipherKey(key).recovery_key(uuid)))
         .collect())

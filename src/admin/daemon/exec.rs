@@ -7,20 +7,22 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::time::Duration;
 
-use futures_util::{FutureExt, stream};
+use futures_util::FutureExt;
 use http::{Request, Response, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use proa_admin_client::wire::{self, Body};
-use proa_admin_client::{Error, Result};
-use proa_fleet_container::terminal;
-use proa_fleet_daemon::delegation::Principal;
-use proa_fleet_model::exec::{CONTENT_TYPE, Frame, INPUT_WINDOW, KEEPALIVE_MS, Start};
+use proa_fleet_model::exec::{CONTENT_TYPE, Frame, INPUT_WINDOW, Start};
+use proa_machine_api::{Code, Error, Result};
+use proa_machine_client::wire::Body;
+use proa_machine_host::serve::{QUEUE_FRAMES, frames};
+use proa_machine_host::system;
+use proa_system::terminal;
+use proa_transport::delegation::Principal;
 use tokio::process::Child;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::timeout;
 
-use crate::{api::audit, system};
+use crate::api::audit;
 
 /// The time that a client has to send its command, and to disconnect after the exit status.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,11 +30,9 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 const HANGUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait for more output after the exit, if a background process keeps the stream open.
 const LINGER: Duration = Duration::from_secs(1);
-const QUEUE_FRAMES: usize = 4;
-
 /// Runs a command without input.
 pub fn run(command: Vec<String>) -> Response<Body> {
-    let (client, response) = response();
+    let (client, response) = frames();
     tokio::spawn(async move { session(&Start { command, user: None, terminal: None }, None, &client).await });
     response
 }
@@ -40,10 +40,10 @@ pub fn run(command: Vec<String>) -> Response<Body> {
 /// Runs the command in the request's first frame.
 pub fn interact(user: Principal, request: Request<Incoming>) -> Result<Response<Body>> {
     if request.headers().get(header::CONTENT_TYPE).is_none_or(|it| it != CONTENT_TYPE) {
-        return Err(Error::new(415, format!("expected the content type {CONTENT_TYPE}")));
+        return Err(Error::new(Code::WrongType, format!("expected the content type {CONTENT_TYPE}")));
     }
     let ((client, response), mut input) =
-        (response(), Input { body: request.into_body(), received: Vec::new() });
+        (frames(), Input { body: request.into_body(), received: Vec::new() });
     tokio::spawn(async move {
         let Ok(Some(Frame::Start(start))) = timeout(CLIENT_TIMEOUT, input.next()).await else { return };
         let Some(program) = start.command.first().filter(|_| start.user.is_none()) else { return };
@@ -54,15 +54,6 @@ pub fn interact(user: Principal, request: Request<Incoming>) -> Result<Response<
         let _ = timeout(CLIENT_TIMEOUT, async { while input.next().await.is_some() {} }).await;
     });
     Ok(response)
-}
-
-pub fn response() -> (Sender<Frame>, Response<Body>) {
-    let (sender, frames) = mpsc::channel(QUEUE_FRAMES);
-    let chunks = stream::unfold(frames, |mut frames| async {
-        let frame = timeout(Duration::from_millis(KEEPALIVE_MS), frames.recv()).await;
-        Some((Ok(frame.unwrap_or(Some(Frame::Stdout(Vec::new())))?.encode()), frames))
-    });
-    (sender, Response::new(wire::streamed(chunks)))
 }
 
 struct Input {

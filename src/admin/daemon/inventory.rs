@@ -1,4 +1,6 @@
 //! This machine's record in the store, and a cached copy of all records for when there is no quorum.
+//!
+//! The records have no leases, because the list must include dead machines.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,19 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, future::ready};
-use proa_admin_client::Result;
-use proa_admin_model::inventory::{Machine, PREFIX, replicas};
-use proa_base::ids::MachineId;
+use proa_base::{cluster_version::ClusterVersion, ids::MachineId};
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
 use proa_etcd_client::{WatchItem, prefix_range};
-use proa_fleet_daemon::{config::Config, store::Place};
 use proa_fleet_model::{api, cluster::Cluster, registry};
+use proa_fleet_registry::{config::Config, store::Place};
+use proa_machine_api::Result;
+use proa_machine_api::inventory::{Machine, PREFIX};
+use proa_machine_host::system::{self, machine_id};
+use proa_machine_host::{INVENTORY_FILE, recovery_progress};
 use tokio::time::{sleep, timeout};
 
-use crate::system::{self, lock, machine_id};
 use crate::{daemon::Daemon, status, updates};
 
-const CACHE: &str = "/var/lib/proa/machines.json";
 /// Without a quorum, every command waits this long before it uses the cache.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,21 +30,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Every machine reads every record after a change, so the pause grows with the cluster: 10 reads a second in all.
 const PAUSE_PER_MACHINE: Duration = Duration::from_millis(100);
 
-pub fn cached() -> Vec<Machine> {
-    system::load(CACHE).unwrap_or_default()
-}
-
-/// Whether this machine keeps backups and update packages.
-pub fn is_replica(daemon: &Daemon) -> bool {
-    let id = machine_id();
-    replicas(&lock(&daemon.inventory)).iter().any(|machine| machine.id == id)
-}
-
 /// All machines, from the store or else from the cache.
 pub async fn list(daemon: &Daemon) -> Vec<Machine> {
     let own = describe(daemon).await;
     let _ = timeout(REFRESH_TIMEOUT, refresh(daemon, &own)).await;
-    let mut all = lock(&daemon.inventory).clone();
+    let mut all = daemon.inventory().to_vec();
     if all.iter().all(|machine| machine.id != own.id) {
         all.push(own);
     }
@@ -53,7 +45,8 @@ pub async fn describe(daemon: &Daemon) -> Machine {
     let (id, fleet) = (machine_id(), Config::load(&[]).ok());
     let address =
         fleet.as_ref().map(|it| it.public_ip).or_else(|| proa_base::machine::advertised_address().ok());
-    let previous = lock(&daemon.inventory).iter().find(|it| it.id == id).and_then(|it| it.member.clone());
+    let previous = daemon.inventory().iter().find(|it| it.id == id).cloned().unwrap_or_default();
+    let is_proven = system::probe(status::is_proven(daemon)).await.unwrap_or(false);
     Machine {
         id,
         name: system::read("/proc/sys/kernel/hostname").trim().to_owned(),
@@ -62,14 +55,19 @@ pub async fn describe(daemon: &Daemon) -> Machine {
             .settings
             .get("listen")
             .parse()
-            .map_or(proa_admin_model::PORT, |it: SocketAddr| it.port()),
+            .map_or(proa_machine_api::PORT, |it: SocketAddr| it.port()),
         metadata: fleet.map(|it| it.metadata).unwrap_or_default(),
         member: status::member(daemon)
             .await
             .map(|it| it.id)
-            .or(previous.filter(|_| daemon.has_member_data())),
+            .or(previous.member.filter(|_| daemon.has_member_data())),
         lock_group: daemon.update_setting("lock-group").to_owned(),
         has_packages: !updates::stored().is_empty(),
+        proven_version: if is_proven {
+            ClusterVersion::current()
+        } else {
+            previous.proven_version.min(ClusterVersion::current())
+        },
         discovers_range: true,
         has_images: true,
     }
@@ -81,15 +79,12 @@ async fn refresh(daemon: &Daemon, own: &Machine) -> Result<i64> {
     let response = client.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await?;
     let records = response.kvs.iter().filter_map(|kv| serde_json::from_slice::<Machine>(&kv.value).ok());
     let mut all: BTreeMap<String, Machine> = records.map(|it| (it.id.clone(), it)).collect();
-    // An update does not change this, because the machine can still roll back.
-    let discovers_range = all.get(&own.id).is_none_or(|stored| stored.discovers_range);
-    let own = &Machine { discovers_range, ..own.clone() };
     let is_retired = Path::new(proa_boot::wipe::REQUEST_FILE).exists();
     if all.insert(own.id.clone(), own.clone()).as_ref() != Some(own) && !is_retired {
         let (key, value) = (format!("{PREFIX}{}", own.id).into(), serde_json::to_vec(own)?.into());
         client.put(PutRequest { key, value, ..PutRequest::default() }).await?;
     }
-    // Only fleet knows the machines on older releases, and metadata that was set through its API.
+    // Only fleet knows the machines without proad, and metadata that was set through its API.
     let places = [registry::machines_prefix(), format!("{}metadata/", registry::PREFIX)].map(Place::Under);
     let entries = daemon.fleet()?.registry.read_together(&places).await?.entries;
     for api::Machine { id, primary_ip, metadata, .. } in api::machines(&Cluster::from_entries(entries)) {
@@ -98,12 +93,11 @@ async fn refresh(daemon: &Daemon, own: &Machine) -> Result<i64> {
             .or_insert(Machine { id, name, address: primary_ip, ..Machine::default() })
             .metadata = metadata;
     }
-    let mut inventory = lock(&daemon.inventory);
     // A restored store does not know the machines that have yet to join it.
-    if crate::recovery::progress().is_some() {
-        all = inventory.drain(..).map(|it| (it.id.clone(), it)).chain(all).collect();
+    if recovery_progress().is_some() {
+        all = daemon.inventory().iter().map(|it| (it.id.clone(), it.clone())).chain(all).collect();
     }
-    *inventory = all.into_values().collect();
+    daemon.set_inventory(all.into_values().collect());
     Ok(response.header.map_or(0, |header| header.revision))
 }
 
@@ -119,9 +113,9 @@ pub async fn follow(daemon: Arc<Daemon>) {
 async fn follow_once(daemon: &Daemon) -> Result {
     let own = describe(daemon).await;
     let revision = refresh(daemon, &own).await?;
-    let all = lock(&daemon.inventory).clone();
-    if all != cached()
-        && let Err(error) = system::save(CACHE, &all).await
+    let all = daemon.inventory().to_vec();
+    if system::load::<Vec<Machine>>(INVENTORY_FILE).as_ref() != Some(&all)
+        && let Err(error) = system::save(INVENTORY_FILE, &all).await
     {
         tracing::warn!("cannot cache the list of machines: {error}");
     }

@@ -4,16 +4,17 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proa_admin_client::Result;
 use proa_admin_model::logs::syslog;
 use proa_etcd_api::url::{self, Url};
-use proa_net::tls::{ClientTls, Stream, TlsFiles};
+use proa_machine_api::Result;
+use proa_machine_host::system;
+use proa_transport::tls::{ClientTls, Stream, TlsFiles};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::{daemon::Daemon, system};
+use crate::daemon::Daemon;
 
 const CURSOR_FILE: &str = "/var/lib/proa/log-cursor";
 /// After a crash, the entries of at most this period are sent again.
@@ -36,7 +37,7 @@ impl Collector {
 
     async fn connect(&self, daemon: &Daemon) -> Result<Connection> {
         if let Some(there) = self.url.address.tcp().filter(|_| self.is_udp) {
-            let address = *proa_net::host::lookup(&there.host, there.port)
+            let address = *proa_transport::host::lookup(&there.host, there.port)
                 .await?
                 .first()
                 .ok_or("the host has no address")?;
@@ -53,13 +54,13 @@ impl Collector {
             ..TlsFiles::default()
         };
         let tls = self.url.encrypted.then(|| ClientTls::new(files)).transpose()?;
-        Ok(Connection::Stream(proa_net::reach(&self.url, tls.as_ref()).await?))
+        Ok(Connection::Stream(proa_transport::reach(&self.url, tls.as_ref()).await?))
     }
 }
 
 enum Connection {
     Datagram(UdpSocket),
-    Stream(Stream<proa_net::Socket>),
+    Stream(Stream<proa_transport::Socket>),
 }
 
 impl Connection {

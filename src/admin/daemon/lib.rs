@@ -1,7 +1,8 @@
 //! `proad`: the machine API.
 //!
 //! It must work when nothing else does. Only the routes that concern the store, fleetd or the updater use them,
-//! and no invalid setting keeps it from starting.
+//! and no invalid setting keeps it from starting. It authorizes the requests for volumes, images and backups, and
+//! forwards them to its worker, whose failure then leaves the rest of the API alone.
 
 // The futures of the routes nest those of the gRPC client.
 #![recursion_limit = "256"]
@@ -9,31 +10,26 @@
 mod alerts;
 mod api;
 mod audit;
-mod backups;
 mod checks;
 mod config;
 mod daemon;
 mod effective;
 mod encryption;
 mod exec;
-mod images;
 mod inventory;
 mod journal;
 mod keys;
 mod metrics;
 mod observer;
-mod peers;
 mod recovery;
-mod restic;
 mod retire;
 mod serve;
 pub mod settings;
 mod status;
-mod system;
 mod updates;
 mod usage;
 mod view;
-mod volumes;
+mod worker;
 
 pub use daemon::ETCD_FILE;
 pub use serve::run;

@@ -1,17 +1,18 @@
 //! The Prometheus metrics of the machine and of its daemons.
 
 use http::Method;
-use proa_admin_client::{About, Error, Result};
 use proa_admin_model::metrics;
+use proa_machine_api::{About, Code, Error, Result};
+use proa_machine_host::system::probe;
 use proa_metrics::set;
-use proa_net::web::ask::{Place, ask};
-use proa_network_daemon::PROXY_SOCKET;
+use proa_network_client::PROXY_SOCKET;
+use proa_transport::web::ask::{Place, ask};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::{checks::conntrack, daemon::Daemon, status::status, system::probe};
+use crate::{checks::conntrack, daemon::Daemon, status::status};
 
-const DAEMONS: [&str; 4] = ["fleetd", "locksmithd", "netd", "update_engine"];
+const DAEMONS: [&str; 5] = ["fleetd", "locksmithd", "netd", "proad-worker", "update_engine"];
 
 pub async fn of_machine(daemon: &Daemon) -> String {
     let status = status(daemon).await;
@@ -35,7 +36,10 @@ pub async fn of_machine(daemon: &Daemon) -> String {
     let newest = status.backups.last().map_or(0, |backup| backup.created_unix_s);
     set("proa_backup_timestamp_seconds", "Time of the newest backup on this machine.", newest as f64);
     let containers = crate::usage::containers(daemon).await;
+    // The worker's own counters are the machine's too. Those of its process would repeat proad's names.
+    let worker = String::from_utf8_lossy(&read_socket("proad-worker").await.unwrap_or_default()).into_owned();
     proa_metrics::render()
+        + &String::from_iter(worker.split_inclusive('\n').filter(|line| line.contains("proad_")))
         + &metrics::machine(&containers, &probe(proxy_statistics()).await.unwrap_or_default())
 }
 
@@ -54,15 +58,20 @@ pub async fn of_daemon(daemon: &Daemon, name: &str) -> Result<Vec<u8>> {
         let config = &daemon.fleet()?.config;
         let places = Place::of_members(&config.etcd_servers, config.etcd_tls.as_ref())?;
         let place = places.first().filter(|_| daemon.has_member_data());
-        let place = place.ok_or_else(|| Error::new(404, "this machine is not a member of the store"))?;
+        let place =
+            place.ok_or_else(|| Error::new(Code::NotFound, "this machine is not a member of the store"))?;
         return Ok(ask(place, Method::GET, "/metrics", "", String::new()).await.about(name)?.body.into());
     }
     if !DAEMONS.contains(&name) {
         return Err(Error::new(
-            404,
+            Code::NotFound,
             format!("unknown daemon {name:?}: expected cluster, etcd, {}", DAEMONS.join(", ")),
         ));
     }
+    read_socket(name).await
+}
+
+async fn read_socket(name: &str) -> Result<Vec<u8>> {
     let mut text = Vec::new();
     let read = async {
         tokio::net::UnixStream::connect(proa_metrics::socket(name)).await?.read_to_end(&mut text).await

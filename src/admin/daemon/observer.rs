@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proa_admin_client::{Result, observe};
-use proa_admin_model::{doctor::Observation, status::reachable};
+use proa_admin_client::diagnosis;
+use proa_admin_model::doctor::Observation;
 use proa_base::utc::now_unix_s;
+use proa_machine_api::{Result, status::reachable};
+use proa_machine_client::observe;
+use proa_machine_host::peers::connect_locally;
 use tokio::{sync::Mutex, time::timeout};
 
-use crate::daemon::{Daemon, connect_locally};
-use crate::{images, restic, view};
+use crate::{daemon::Daemon, view};
 
 /// An observation is reused for this long, and longer in a large cluster: 25 requests a second in all.
 const MAX_AGE: Duration = Duration::from_secs(4);
@@ -36,7 +38,7 @@ pub async fn recent(daemon: &Daemon) -> Result<Arc<Observation>> {
     let machines = observe::all(&cluster).await?;
     let (checks, probed) = match cache.as_ref().filter(|it| it.probed.elapsed() < max_age(it) * PROBE_RATIO) {
         Some(cached) => (cached.observation.checks.clone(), cached.probed),
-        None => (observe::checks(&cluster, observe::alive(&machines)).await, Instant::now()),
+        None => (diagnosis::checks(&cluster, observe::alive(&machines)).await, Instant::now()),
     };
     let mut observation =
         Observation { machines, checks, now_unix_s: now_unix_s(), ..Observation::default() };
@@ -44,8 +46,8 @@ pub async fn recent(daemon: &Daemon) -> Result<Arc<Observation>> {
         let read = async {
             tokio::try_join!(
                 view::read(daemon, None),
-                restic::records::overview(daemon),
-                images::list(daemon)
+                proa_backup_agent::records::overview(daemon),
+                proa_image_agent::list(daemon)
             )
         };
         // All or nothing, so that a failed read is not mistaken for the end of a problem.

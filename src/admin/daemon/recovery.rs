@@ -6,28 +6,26 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use proa_admin_client::{About, Error, Result, retry, wire};
-use proa_admin_model::recovery::{Progress, Request, Source, Stage, is_due};
-use proa_admin_model::status::Bootstrap;
+use proa_admin_model::recovery::{Request, is_due};
 use proa_etcd_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberRemoveRequest, PutRequest, RangeRequest,
 };
-use proa_fleet_daemon::store::Place;
 use proa_fleet_model::registry::{Entry, Revision};
 use proa_fleet_model::{cluster::Cluster, service::volumes::restore};
+use proa_fleet_registry::store::Place;
 use proa_key::{OUT_PREFIX, ShutOut};
+use proa_machine_api::recovery::{Progress, Source, Stage};
+use proa_machine_api::{About, Code, Error, Result, status::Bootstrap};
+use proa_machine_client::{retry, wire};
+use proa_machine_host::system::{blocking, load, machine_id, output, probe, read, remove, save, systemctl};
+use proa_machine_host::{PROGRESS_FILE, STOP_MARKER, connect};
 use tokio::sync::Mutex;
 
-use crate::daemon::{Daemon, connect};
-use crate::system::{blocking, load, machine_id, output, probe, read, remove, save, systemctl};
-use crate::{effective, inventory, keys, status};
+use crate::{daemon::Daemon, effective, inventory, keys, status};
 
-const PROGRESS_FILE: &str = "/var/lib/proa/recovery.json";
 const SNAPSHOT_FILE: &str = "/var/lib/proa/recovery.db";
 /// The records of volumes in the store that a snapshot replaces.
 const PINS_FILE: &str = "/var/lib/proa/recovery-pins.json";
-/// `etcd.service` does not start while this file exists.
-const STOP_MARKER: &str = "/var/lib/proa/store-stopped";
 const DROP_IN: &str = "/run/systemd/system/etcd.service.d/zz-recovery.conf";
 /// The subdirectory of the data directory in which the snapshot is unpacked.
 const RESTORED: &str = "restored";
@@ -36,11 +34,6 @@ const REVISION_GAP: i64 = 1_000_000_000;
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 static RUNNING: Mutex<()> = Mutex::const_new(());
-
-/// The recovery that has stopped this member. One that was only prepared need not be resumed.
-pub fn progress() -> Option<Progress> {
-    load(PROGRESS_FILE).filter(|it: &Progress| it.stage > Stage::Prepare || Path::new(STOP_MARKER).exists())
-}
 
 pub async fn stage_snapshot(body: Incoming) -> Result<String> {
     let _running = RUNNING.lock().await;
@@ -55,7 +48,9 @@ pub async fn advance(daemon: &Daemon, request: Request) -> Result {
     let recovery =
         Recovery { daemon, request: &request, source, archive: data.join(operation.archive()), data };
     let archives = Vec::from_iter(recovery.archive.exists().then(|| operation.archive()));
-    if !is_due(&request.goal, load(PROGRESS_FILE).as_ref(), &archives).map_err(|it| Error::new(409, it))? {
+    if !is_due(&request.goal, load(PROGRESS_FILE).as_ref(), &archives)
+        .map_err(|it| Error::new(Code::Conflict, it))?
+    {
         return Ok(());
     }
     match stage {
@@ -125,7 +120,7 @@ impl Recovery<'_> {
         save(PINS_FILE, &Vec::from_iter(entries)).await
     }
 
-    /// Makes the new store agree with the disks. The client of e98032c sends no reports.
+    /// Makes the new store agree with the disks.
     async fn correct_volumes(&self) -> Result {
         let (registry, reports) =
             (&self.daemon.fleet()?.registry, self.request.disks.clone().unwrap_or_default());
@@ -163,7 +158,7 @@ impl Recovery<'_> {
         }
         save(
             self.archive.join("revoked.json"),
-            &ShutOut::parse(&read(proa_net::tls::out_file(&self.daemon.key_file))).0,
+            &ShutOut::parse(&read(proa_transport::tls::out_file(&self.daemon.key_file))).0,
         )
         .await?;
         let key = self.request.key.as_ref().map(|key| key.parse()).transpose()?;

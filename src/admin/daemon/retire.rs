@@ -1,15 +1,14 @@
 //! Removal of a machine from the cluster.
 
-use proa_admin_client::{About, Error, Result};
-use proa_admin_model::{inventory::PREFIX, status::NEEDS_REBOOT};
 use proa_boot::{config_trial::write_file, wipe};
 use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, MemberListRequest, MemberRemoveRequest, RangeRequest};
 use proa_etcd_client::{Client, prefix_range};
 use proa_fleet_model::txn::{Op, Txn};
 use proa_fleet_model::{registry::Key, service::records::CatalogKey};
+use proa_machine_api::{About, Code, Error, Result, inventory::PREFIX, status::NEEDS_REBOOT};
+use proa_machine_host::system::{blocking, machine_id, output, reboot};
 use proa_network_model::records;
 
-use crate::system::{blocking, machine_id, output, reboot};
 use crate::{config::private_file, daemon::Daemon, status};
 
 /// Removes a member, if it still exists.
@@ -33,7 +32,7 @@ pub async fn forget(daemon: &Daemon, id: &str) -> Result {
     let id = id.parse().about("invalid machine ID")?;
     let registry = &daemon.fleet()?.registry;
     if registry.get(&Key::Machine(id)).await?.is_some() {
-        return Err(Error::new(409, "the machine is still registered with fleet; power it off"));
+        return Err(Error::new(Code::Conflict, "the machine is still registered with fleet; power it off"));
     }
     let ops = [Key::Cordon(id), Key::Metadata(id), CatalogKey::Disk(id).into()]
         .map(|key| Op::Delete { key: key.to_string() })
@@ -63,11 +62,11 @@ async fn leave_network(client: &Client, id: &str) -> Result {
 /// Reboots into `/init`, which erases the disk.
 pub async fn wipe(daemon: &Daemon, id: &str) -> Result {
     if id != machine_id() {
-        return Err(Error::new(400, "the path must end with this machine's ID"));
+        return Err(Error::new(Code::Invalid, "the path must end with this machine's ID"));
     }
     let _changing = daemon.changing.lock().await;
     let request = private_file(wipe::request().about("cannot find the boot disk")?);
-    // An older release in the other slot would ignore the request.
+    // The release that erases the disk must be one that is known to boot.
     if status::update(daemon).await.state == NEEDS_REBOOT {
         output(&["update_engine_client", "-reset_status"]).await?;
     }

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proa_admin_client::{Result, wire};
-use proa_admin_model::{SOCKET, UPDATE_ADDRESS};
+use proa_admin_model::UPDATE_ADDRESS;
 use proa_base::notify;
 use proa_base::settings::{Program, Settings};
-use proa_fleet_daemon::http::{listen_tcp, listen_unix, serve};
-use proa_net::listener::{Limits, Listener, Server, Ticket, http::serve_http1};
-use proa_net::tls::{Door, Stream, read_keys, require_tls, server::ServerTls};
+use proa_machine_api::{Result, SOCKET};
+use proa_machine_client::wire;
+use proa_machine_host::{SETTINGS_FILE, system};
+use proa_transport::http::{listen_tcp, listen_unix, serve};
+use proa_transport::listener::{Limits, Listener, Server, Ticket};
+use proa_transport::tls::{Door, Stream, require_tls};
+use proa_transport::{listener::http::serve_http1, tls::server::ServerTls};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-use crate::{
-    api, audit, backups, config, daemon::Daemon, inventory, journal, status, updates, usage, volumes,
-};
+use crate::{api, audit, config, daemon::Daemon, inventory, journal, status, updates, usage};
 
 const LIMITS: Limits = Limits::of(512);
-const KEY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for the responses to requests that restart this daemon or the machine.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
@@ -31,6 +31,9 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     let (mut terminate, _ignored) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     let (socket, daemon) = (listen_unix(SOCKET.as_ref())?, Arc::new(Daemon::new(settings, programs)));
     status::name_boot()?;
+    if let Err(error) = system::save(SETTINGS_FILE, &daemon.work).await {
+        tracing::error!("cannot pass the settings to the worker: {error}");
+    }
     tokio::spawn(serve_api(Arc::clone(&daemon), socket, None));
     if daemon.tls.is_some() {
         let door = Door::new(daemon.key_file.clone(), Vec::new())?;
@@ -45,26 +48,15 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     tokio::spawn(config::supervise(Arc::clone(&daemon)));
     tokio::spawn(inventory::follow(Arc::clone(&daemon)));
     tokio::spawn(usage::sample(Arc::clone(&daemon)));
-    tokio::spawn(backups::schedule(Arc::clone(&daemon)));
-    tokio::spawn(crate::restic::scheduler::run(Arc::clone(&daemon)));
     tokio::spawn(updates::replicate(Arc::clone(&daemon)));
     tokio::spawn(journal::forward(Arc::clone(&daemon)));
     tokio::spawn(audit::preserve());
-    tokio::spawn(crate::images::upkeep::run(Arc::clone(&daemon)));
     tokio::spawn(crate::alerts::run(Arc::clone(&daemon)));
     tokio::spawn(crate::encryption::run(Arc::clone(&daemon)));
-    tokio::spawn(volumes::agent::run(Arc::clone(&daemon)));
-    tokio::spawn(volumes::upkeep::run(Arc::clone(&daemon)));
     let _ = notify::notify("READY=1");
-    let key_changed = async {
-        while read_keys(&daemon.key_file).is_ok() == daemon.tls.is_some() {
-            notify::watchdog_ping();
-            sleep(proa_base::tick::until_next(KEY_POLL_INTERVAL)).await;
-        }
-    };
     tokio::select! {
         _ = terminate.recv() => {}
-        () = key_changed => tracing::info!("restarting because the cluster key was added or removed"),
+        () = daemon.watch_key() => {}
     }
     let _changing = daemon.changing.lock().await;
     sleep(SHUTDOWN_GRACE).await;

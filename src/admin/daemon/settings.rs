@@ -71,7 +71,7 @@ fn collector(value: &str) -> Result<(), String> {
 /// # Errors
 /// A flag or environment variable is invalid.
 pub fn load(args: &[String]) -> Result<Settings, BadSetting> {
-    let mut words = cmdline::parse(&crate::system::read("/proc/cmdline"));
+    let mut words = cmdline::parse(&proa_machine_host::system::read("/proc/cmdline"));
     words.retain(|word| {
         let error = review(&[&PROGRAM], std::slice::from_ref(word)).pop();
         error.inspect(|error| tracing::warn!("ignoring {error}")).is_none()

@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use http::Request;
-use proa_admin_client::{Result, now_unix_ms, random_id, wire};
 use proa_admin_model::redact::redact;
-use proa_admin_model::status::{Bootstrap, Hello, Member, Status, Store, Update};
+use proa_backup_agent::snapshots;
 use proa_base::settings::Settings;
 use proa_etcd_api::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use proa_etcd_server::config::unauthenticated_ports;
 use proa_fleet_model::registry::{Key, MachineRecord};
 use proa_key::ClusterKey;
-use proa_net::tls::read_keys;
+use proa_machine_api::Result;
+use proa_machine_api::status::{Bootstrap, Hello, Member, Status, Store, Update};
+use proa_machine_client::{now_unix_ms, random_id, wire};
+use proa_machine_host::system::{blocking, lock, machine_id, probe, property, read, systemctl};
+use proa_transport::tls::read_keys;
 use proa_update_engine::client::Updater;
 
-use crate::system::{blocking, lock, machine_id, probe, property, read, systemctl};
-use crate::{backups, config, daemon::Daemon, keys, recovery};
+use crate::{config, daemon::Daemon};
 
 const BOOT_FILE: &str = "/run/proa/boot-name";
 
@@ -86,19 +88,19 @@ pub async fn status(daemon: &Daemon) -> Status {
             bootstrap,
         },
         keys: keys.iter().flat_map(|keys| keys.all()).map(ClusterKey::cluster).collect(),
-        retired_keys: keys::retired(daemon).into_keys().collect(),
+        retired_keys: daemon.retired_keys().into_keys().collect(),
         is_open: has_open_port || keys.is_none_or(|keys| keys.takes_open),
         update,
-        backups: backups::list(daemon),
-        backup_interval_s: daemon.settings.duration("backup-interval").as_secs(),
-        backup_error: lock(&daemon.backup_error).clone(),
+        backups: snapshots::list(daemon),
+        backup_interval_s: daemon.work.snapshot_interval.as_secs(),
+        backup_error: snapshots::last_error(),
         trial: config::trial_status(),
-        recovery: recovery::progress(),
+        recovery: proa_machine_host::recovery_progress(),
         encryption: crate::encryption::state(),
     }
 }
 
-async fn is_proven(daemon: &Daemon) -> Result<bool> {
+pub async fn is_proven(daemon: &Daemon) -> Result<bool> {
     // Once it is, the disk is not read again. Until then, a hung disk blocks at most one thread.
     static IS_PROVEN: tokio::sync::Mutex<bool> = tokio::sync::Mutex::const_new(false);
     let (mut is_proven, record) = (IS_PROVEN.lock().await, daemon.update_setting("boot-record").to_owned());
@@ -168,7 +170,8 @@ pub fn bootstrap(etcd: &Settings) -> Bootstrap {
 }
 
 async fn stopped_daemons() -> Result<Vec<String>> {
-    let units = "etcd.service fleetd.service locksmithd.service netd.service netd-firewall.service update-engine.service";
+    let units = "etcd.service fleetd.service locksmithd.service netd.service netd-firewall.service \
+                 proad-worker.service update-engine.service";
     let table = systemctl(&format!("list-units --all --plain --no-legend {units}")).await?;
     let problems = table.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["netd.service", _, "inactive", ..] | [_, _, "active", ..] | [_, "masked", ..] | [] => None,

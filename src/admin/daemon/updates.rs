@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method, Request, Response, header};
 use hyper::body::Incoming;
-use proa_admin_client::wire::{self, Body};
-use proa_admin_client::{About, Error, Result};
-use proa_fleet_daemon::delegation::Principal;
+use proa_machine_api::{About, Code, Error, Result};
+use proa_machine_client::wire::{self, Body};
+use proa_machine_host::system::machine_id;
+use proa_transport::delegation::Principal;
 use proa_update_model::metadata::{self, Envelope, KeySet, Machine, Release};
 use proa_update_server::{Embedded, config::Config};
 use tokio::sync::{Mutex, OnceCell};
 
-use crate::system::{lock, machine_id};
 use crate::{daemon::Daemon, inventory};
 
 const DIRECTORY: &str = "/var/lib/proa/packages";
@@ -31,7 +31,7 @@ pub async fn server(daemon: &Daemon) -> Result<&'static Embedded> {
         let fleet = &daemon.fleet()?.config;
         let (endpoints, tls) = (fleet.etcd_servers.clone(), fleet.etcd_tls.clone());
         let config = Config { packages: DIRECTORY.into(), endpoints, tls, ..Config::load(&[])? };
-        crate::system::blocking(|| Ok(Embedded::new(config)?)).await
+        proa_machine_host::system::blocking(|| Ok(Embedded::new(config)?)).await
     };
     SERVER.get_or_try_init(open).await
 }
@@ -50,7 +50,7 @@ pub fn verify(daemon: &Daemon, envelope: &str) -> Result {
     if !unlocks_luks2 && proa_boot::encryption::is_encrypted() {
         return Err("it cannot unlock their encrypted disks".into());
     }
-    let (app, now_unix_s) = (daemon.update_setting("app-id"), proa_admin_client::now_unix_ms() / 1000);
+    let (app, now_unix_s) = (daemon.update_setting("app-id"), proa_machine_client::now_unix_ms() / 1000);
     // The machines may run any version, so their own rules about versions do not apply here.
     let machine = Machine { app, running: &"999999999".parse()?, now_unix_s, wanted: Some(&version) };
     Ok(metadata::verify(envelope.as_bytes(), &trusted, &machine).map(drop)?)
@@ -91,7 +91,7 @@ pub async fn serve_updater(daemon: &Daemon, request: Request<Incoming>) -> Resul
 
 /// The other machines with packages, in an order that differs between machines.
 fn sources(daemon: &Daemon) -> Vec<String> {
-    let (id, inventory) = (machine_id(), lock(&daemon.inventory));
+    let (id, inventory) = (machine_id(), daemon.inventory());
     let mut sources: Vec<String> =
         inventory.iter().filter(|it| it.has_packages && it.id != id).map(|it| it.endpoint()).collect();
     let first = inventory.iter().position(|it| it.id == id).unwrap_or(0) % sources.len().max(1);
@@ -111,14 +111,16 @@ async fn fetch(daemon: &Daemon, name: &str, headers: HeaderMap) -> Result<Respon
             return Ok(response);
         }
     }
-    Err(Error::new(503, format!("no reachable machine has the package {name}; publish its release again")))
+    Err(Error::new(
+        Code::Unavailable,
+        format!("no reachable machine has the package {name}; publish its release again"),
+    ))
 }
 
 pub async fn replicate(daemon: Arc<Daemon>) {
     loop {
         tokio::time::sleep(SYNC_INTERVAL).await;
-        let is_needed =
-            !stored().is_empty() || (inventory::is_replica(&daemon) && !sources(&daemon).is_empty());
+        let is_needed = !stored().is_empty() || (daemon.is_replica() && !sources(&daemon).is_empty());
         if is_needed && let Err(error) = sync(&daemon).await {
             tracing::warn!("cannot replicate update packages: {error}");
         }
@@ -141,7 +143,7 @@ async fn sync(daemon: &Daemon) -> Result {
             server.remove(&name);
         }
     }
-    if !inventory::is_replica(daemon) {
+    if !daemon.is_replica() {
         return Ok(());
     }
     for package in packages {

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proa_admin_model::status::{SAMPLE_INTERVAL_S, Usage};
-
 use proa_fleet_model::{service::records::replica_key, usage::Usage as ContainerUsage};
+use proa_machine_api::status::{SAMPLE_INTERVAL_S, Usage};
+use proa_machine_host::system::{lock, meminfo_bytes, read};
 
 use crate::daemon::Daemon;
-use crate::system::{lock, read};
 
 /// Fifteen minutes.
 const MAX_SAMPLES: usize = 90;
@@ -19,7 +18,7 @@ pub struct Sampler {
     pub history: VecDeque<[u8; 3]>,
     /// The idle and total CPU ticks at the last sample.
     ticks: (u64, u64),
-    /// [`proa_admin_model::status::Status::services`].
+    /// [`proa_machine_api::status::Status::services`].
     pub services: BTreeMap<String, [u64; 2]>,
     containers: Vec<ContainerUsage>,
 }
@@ -72,17 +71,12 @@ fn used_percent(free: u64, total: u64) -> u8 {
     (total.saturating_sub(free) * 100 / total.max(1)) as u8
 }
 
-/// A field of `/proc/meminfo`.
-pub fn meminfo_bytes(text: &str, name: &str) -> Option<u64> {
-    let kib =
-        text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
-    kib.map(|it| it << 10)
-}
-
 /// The usage of fleet's units on this machine.
 pub async fn containers(daemon: &Daemon) -> Vec<ContainerUsage> {
     let Ok(directory) = daemon.fleet().map(|it| it.config.units_directory.clone()) else { return Vec::new() };
-    crate::system::blocking(move || Ok(proa_fleet_daemon::usage::read(&directory))).await.unwrap_or_default()
+    proa_machine_host::system::blocking(move || Ok(proa_fleet_registry::usage::read(&directory)))
+        .await
+        .unwrap_or_default()
 }
 
 pub async fn sample(daemon: Arc<Daemon>) {

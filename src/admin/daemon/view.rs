@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use proa_admin_client::Result;
-use proa_admin_model::view::{Lock, Rollout, View};
-use proa_fleet_daemon::{cache::Cache, mirror::Mirror};
 use proa_fleet_model::registry::{PREFIX, Revision};
-use proa_update_engine::locksmith::{Store, config::Config};
+use proa_fleet_registry::{cache::Cache, mirror::Mirror};
+use proa_machine_api::Result;
+use proa_machine_api::view::{Lock, Rollout, View};
+use proa_machine_host::system::probe;
+use proa_update_engine::{locksmith::Store, locksmith::config::Config};
 use tokio::sync::OnceCell;
 
-use crate::system::{lock, probe};
 use crate::{daemon::Daemon, updates};
 
 /// The longest wait for a change. Locks and rollouts are not watched, so they are this fresh.
@@ -42,7 +42,7 @@ async fn add_locks(daemon: &Daemon, view: &mut View) -> Result {
     let store =
         STORE.get_or_try_init(|| async { Result::Ok(Store::new(&Config::load(&[])?.endpoints)?) }).await?;
     let groups: BTreeSet<String> =
-        lock(&daemon.inventory).iter().map(|machine| machine.lock_group.clone()).collect();
+        daemon.inventory().iter().map(|machine| machine.lock_group.clone()).collect();
     let records = store.records().await?;
     for group in groups {
         for holder in store.lock(&group).await?.semaphore.holders() {

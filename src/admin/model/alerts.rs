@@ -8,11 +8,11 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proa_machine_api::status::unreachable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::doctor::{Finding, Observation, diagnose};
-use crate::status::unreachable;
 
 /// The secret that has the [`Target`].
 pub const SECRET: &str = "alert-target";

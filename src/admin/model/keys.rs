@@ -7,9 +7,6 @@ use proa_key::{ClusterKey, Keys};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The keys that encrypt secrets, by the name of their cluster key. They authenticate nobody.
-pub type WrappingKeys = std::collections::BTreeMap<String, [u8; 32]>;
-
 /// A change to one machine's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

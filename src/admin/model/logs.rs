@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The units of Proa's daemons.
-pub const DAEMONS: [&str; 6] = ["etcd", "fleetd", "locksmithd", "netd", "proad", "update-engine"];
+pub const DAEMONS: [&str; 7] =
+    ["etcd", "fleetd", "locksmithd", "netd", "proad", "proad-worker", "update-engine"];
 /// The limit for a forwarded message, which fits rsyslog's default of 8 KiB with its header.
 const MAX_MESSAGE_BYTES: usize = 7680;
 
@@ -45,7 +46,7 @@ impl Query {
 
 /// Converts an age such as `5m`, which `fleetctl logs` accepts, to journalctl's syntax. Other times stay.
 pub fn journal_time(text: &str) -> String {
-    crate::restic::time::parse_duration_s(text)
+    proa_backup_model::time::parse_duration_s(text)
         .map_or_else(|| text.to_owned(), |age_s| format!("{age_s}s ago"))
 }
 

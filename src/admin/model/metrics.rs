@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use proa_fleet_model::service::{records::replica_key, status::State};
-use proa_fleet_model::usage::Usage;
+use proa_fleet_model::{service::records::replica_key, service::status::State, usage::Usage};
+use proa_machine_api::view::View;
 
 use crate::doctor::{Observation, diagnose};
-use crate::view::View;
 
 /// Samples by the name and the help text of their metric. Names of counters end in `_total`.
 #[derive(Default)]

@@ -1,7 +1,9 @@
 //! Which machines a published OS release reaches.
 
-use crate::status::{Report, Status, reachable};
-use crate::{update_server, view::Rollout};
+use proa_machine_api::status::{Report, Status, reachable};
+use proa_machine_api::view::Rollout;
+
+use crate::update_server;
 
 /// Whether a machine's group follows `channel`. An unlisted group follows the channel of its own name: the server
 /// creates that group with the channel, and a busy machine may list no groups at all.
@@ -39,7 +41,7 @@ pub fn plan(version: &str, channel: &str, rollouts: &[Rollout], reports: &[Repor
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::Update;
+    use proa_machine_api::status::Update;
 
     fn status(group: &str, version: &str, server: &str) -> Status {
         let update = Update { group: group.into(), server: server.into(), ..Update::default() };

@@ -1,7 +1,7 @@
 //! The effect of stopping or removing machines on the store's quorum.
 
-use crate::inventory::Machine;
-use crate::status::{Report, reachable};
+use proa_machine_api::inventory::Machine;
+use proa_machine_api::status::{Report, reachable};
 
 /// The store's members, counted with respect to the machines that an operation affects.
 #[derive(Clone, Copy, Debug)]

@@ -6,62 +6,9 @@
 use std::ops::Range;
 
 use proa_fleet_model::service::volumes::restore::Reports;
+use proa_machine_api::recovery::{Operation, Progress, Source, Stage};
+use proa_machine_api::status::{Bootstrap, Report, Status, reachable};
 use serde::{Deserialize, Serialize};
-
-use crate::status::{Bootstrap, Report, Status, reachable};
-
-/// The data that the store continues with.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Source {
-    /// The snapshot with this SHA-256.
-    Snapshot(String),
-    /// The seed's own data.
-    Survivor,
-    /// The running store, which the seed is a member of.
-    Running,
-}
-
-/// One recovery.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Operation {
-    /// Its start. The old data is kept in a directory named after it.
-    pub started_unix_s: u64,
-    /// The seed's machine ID.
-    pub seed: String,
-    /// The data.
-    pub source: Source,
-}
-
-impl Operation {
-    /// The subdirectory of the data directory that keeps the old data.
-    pub fn archive(&self) -> String {
-        format!("before-{}", self.started_unix_s)
-    }
-}
-
-/// A stage on one machine, in the order of execution.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Stage {
-    /// Check the settings, and unpack the snapshot on the seed. The store is not affected.
-    Prepare,
-    /// Stop the member and keep its data. It stays stopped after a reboot.
-    Stop,
-    /// Start the member, and wait until it serves requests.
-    Start,
-    /// Delete the record of progress.
-    Finish,
-}
-
-/// A machine's progress.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// The recovery.
-    pub operation: Operation,
-    /// The last completed stage.
-    pub stage: Stage,
-}
 
 /// A request to complete a stage.
 #[derive(Clone, Serialize, Deserialize)]
@@ -76,7 +23,7 @@ pub struct Request {
     pub key: Option<String>,
     /// Further keys for the snapshot's secrets.
     #[serde(default)]
-    pub wrapping_keys: crate::keys::WrappingKeys,
+    pub wrapping_keys: proa_machine_api::WrappingKeys,
     /// The machines' disks, for the seed's start.
     #[serde(default)]
     pub disks: Option<Reports>,
@@ -194,7 +141,7 @@ pub fn plan(reports: &[Report], source: Source, now_unix_s: u64) -> Result<Opera
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::status::Member;
+    use proa_machine_api::status::Member;
 
     fn seed(change: impl Fn(&mut Status)) -> Option<String> {
         let reports = [("a", 7), ("b", 9)].map(|(id, raft_index)| {

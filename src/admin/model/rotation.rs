@@ -1,7 +1,8 @@
 //! The rotation of the cluster key, as a function from the machines' keys to the next step.
 
+use proa_machine_api::status::{Report, reachable, unreachable};
+
 use crate::keys::Step;
-use crate::status::{Report, reachable, unreachable};
 
 /// Checks that a cluster can change its key.
 ///

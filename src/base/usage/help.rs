@@ -29,7 +29,17 @@ impl Usage {
         let arguments = command.arguments.iter().filter(|argument| !argument.help.is_empty());
         section(&mut text, "Arguments", arguments.map(|it| (label(it.name), it.help.to_owned())));
         let (legacy, commands): (Vec<_>, Vec<_>) = command.commands.iter().partition(|it| it.is_older);
-        section(&mut text, "Commands", commands.iter().map(|it| (it.name.to_owned(), about(it))));
+        let row = |it: &&Self| (it.name.to_owned(), about(it));
+        for (heading, names) in command.tasks {
+            section(
+                &mut text,
+                heading,
+                names.split(' ').filter_map(|name| commands.iter().find(|it| it.name == name)).map(row),
+            );
+        }
+        let has_task =
+            |name: &str| command.tasks.iter().any(|(_, names)| names.split(' ').any(|it| it == name));
+        section(&mut text, "Commands", commands.iter().filter(|it| !has_task(it.name)).map(row));
         names(&mut text, "Legacy commands", legacy.iter().map(|it| it.name.to_owned()));
 
         let flags: Vec<&Flag> = place.flags().collect();
@@ -45,7 +55,12 @@ impl Usage {
         names(&mut text, "Accepted for compatibility and ignored", ignored);
 
         let examples = match command.examples.is_empty() {
-            true => command.commands.iter().filter_map(first_example).take(GROUP_EXAMPLES).collect(),
+            true => {
+                // The first command of each task stands for it.
+                let leading = command.tasks.iter().filter_map(|(_, names)| names.split(' ').next());
+                let leading = leading.filter_map(|name| command.commands.iter().find(|it| it.name == name));
+                leading.chain(&command.commands).filter_map(first_example).take(GROUP_EXAMPLES).collect()
+            }
             false => command.examples.clone(),
         };
         if !examples.is_empty() {

@@ -1,4 +1,7 @@
 //! Unattended unlocking by the TPM and by Tang servers.
+//!
+//! The TPM is used through systemd-cryptenroll. Its storage key is exempt from dictionary attack protection,
+//! whose counter would otherwise grow with each power cut.
 
 use std::path::Path;
 

@@ -1,4 +1,7 @@
 //! The wait of a machine that cannot unlock or encrypt its `/var` yet.
+//!
+//! A locked machine runs no systemd. `/init` starts networkd in a chroot, from a copy of the configuration on the
+//! boot partition, and continues the same boot afterwards.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,6 @@
 //! Unlocking by an operator: at a console, or over the network with `proactl disk unlock`.
+//!
+//! The fingerprint is new for each boot, because any lasting key would be on the disk that a thief has.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -2,6 +2,8 @@
 //!
 //! The partition table is written last, after the cluster key and the user data. After a power failure the
 //! disk therefore still counts as empty, and the installation starts again.
+//!
+//! The boot loader delivers the image, so the first stage needs no network configuration, firmware or TLS.
 
 mod medium;
 mod target;

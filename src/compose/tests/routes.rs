@@ -82,7 +82,7 @@ fn a_replica_without_a_health_check_waits_for_its_ports() {
     ];
     for (keys, want) in cases {
         let spec = &service(keys).translate().unwrap().0["shop-web"]["spec"];
-        let workload = spec["workload"].get("routed").unwrap_or(&spec["workload"]);
+        let workload = &spec["workload"];
         let mut instance =
             json!({"stack": "shop", "service": "shop-web", "slot": 1, "network": spec["network"]});
         instance.as_object_mut().unwrap().extend(workload["container"].as_object().unwrap().clone());

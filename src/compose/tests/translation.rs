@@ -43,7 +43,7 @@ fn keys_become_fields_of_the_definition() {
         ("volumes: ['db:/a']\nx-proa: {stateful: false}\n\nvolumes: {db: {name: 'a{{.Task.Slot}}'}}", "/spec/volumes", pinned("a1", false, true)),
         ("volumes: ['db:/a']\nscale: 3\n\nvolumes: {db: {name: 'a{{.Task.Slot}}'}}", "/replicas", json!(3)),
         ("volumes: [/a]\nscale: 3\nx-proa: {stateful: true}", "/spec/volumes", pinned("shop_web_a", false, true)),
-        ("x-proa: {stateful: true}",           "/spec/workload/stateful/container/options", json!(["--hostname=web-{{.Task.Slot}}"])),
+        ("x-proa: {stateful: true}",           "/spec/workload/container/options", json!(["--hostname=web-{{.Task.Slot}}"])),
         ("volumes: ['/usr/local/db:/a', '/usr/bin/docker:/b']", "/spec/volumes", pinned("/var/usr/local/db", false, false)),
         ("volumes: [/var/cache]",              "/spec/volumes", pinned("shop_web_var-cache", false, true)),
         ("volumes: [/cache]\nscale: 2",        OPTIONS, json!(["--volume=/cache"])),

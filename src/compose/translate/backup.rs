@@ -16,7 +16,8 @@ const KEY: &str = "x-proa.backup";
 pub fn translate(service: &mut Service) -> Policy {
     let Some(node) = service.node.get(KEY) else { return Policy::default() };
     if node.get("enabled").is_some_and(Node::is_zero) {
-        let keys = ["every", "max_pause", "live", "exclude", "dump"].map(|key| format!("{KEY}.{key}"));
+        let keys =
+            ["every", "max_pause", "live", "exclude", "dump", "verify"].map(|key| format!("{KEY}.{key}"));
         service.ignore(&keys.join(" "), "backups are disabled");
         return Policy { disabled: true, ..Policy::default() };
     }
@@ -31,6 +32,13 @@ pub fn translate(service: &mut Service) -> Policy {
         exclude: paths(service, "exclude"),
         dump_file: node.get("dump").and_then(|dump| dump_file(service, dump)),
         dump_replaces: paths(service, "dump.replaces"),
+        verify: node.get("verify").map(|verify| {
+            let is_enabled = !verify.get("enabled").is_some_and(Node::is_zero);
+            let has_command = is_enabled && verify.get("command").is_some();
+            service.confidential.verify_command =
+                has_command.then(|| command(service, verify, "verify", "tests the restored data"));
+            is_enabled
+        }),
     }
 }
 
@@ -92,8 +100,9 @@ fn paths(service: &mut Service, key: &str) -> BTreeSet<String> {
     paths
 }
 
-fn dump_file(service: &mut Service, dump: &Node) -> Option<String> {
-    let words: Vec<String> = dump.list("command").iter().map(Node::string).collect();
+/// The `command` of the node for `key`.
+fn command(service: &mut Service, node: &Node, key: &str, purpose: &str) -> Vec<String> {
+    let words: Vec<String> = node.list("command").iter().map(Node::string).collect();
     // The short syntax has the form of a health check's test.
     let command = match words.split_first() {
         Some((kind, rest)) if kind == "CMD-SHELL" => vec!["/bin/sh".into(), "-c".into(), rest.join(" ")],
@@ -101,9 +110,17 @@ fn dump_file(service: &mut Service, dump: &Node) -> Option<String> {
         Some(_) | None => words,
     };
     if command.last().is_none_or(|it| it.trim().is_empty()) {
-        service.refuse_at(dump, &format!("{KEY}.dump.command"), "expected a command that prints the dump");
+        service.refuse_at(
+            node,
+            &format!("{KEY}.{key}.command"),
+            format!("expected a command that {purpose}"),
+        );
     }
-    service.confidential.dump_command = Some(command);
+    command
+}
+
+fn dump_file(service: &mut Service, dump: &Node) -> Option<String> {
+    service.confidential.dump_command = Some(command(service, dump, "dump", "prints the dump"));
     let (file, path) = (dump.get("file")?, clean(dump.text("file")));
     if !path.starts_with('/') || in_volume(service, &path).is_none_or(str::is_empty) {
         let expected = "expected the absolute path of a file in one of the service's volumes";

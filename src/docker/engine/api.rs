@@ -5,23 +5,6 @@
 //! connection is read up to its first request, which may be changed, and is passed on as
 //! it is from there. Nothing runs while nobody asks.
 
-use crate::{
-    bring::Bringing,
-    broker,
-    error::Error,
-    http, logs, network,
-    podman::{self, PODMAN, podman},
-    sys,
-    unit::{self, Caller, Start},
-};
-use proa_docker_model::{
-    create,
-    log::Query,
-    owner,
-    request::{Head, Request},
-    response,
-};
-use serde_json::Value;
 use std::{
     fs,
     io::{self, BufReader, BufWriter, Write},
@@ -31,11 +14,21 @@ use std::{
         unix::net::{UnixListener, UnixStream},
     },
     path::Path,
-    process::{Child, Command},
+    process::Child,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
     time::{Duration, Instant},
 };
+
+use proa_docker_model::request::{Head, Request};
+use proa_docker_model::{create, log::Query, owner, response};
+use proa_podman_executor::podman::{self, PODMAN, podman};
+use proa_podman_executor::{Error, bring::Bringing};
+use proa_system::systemd::systemctl;
+use serde_json::Value;
+
+use crate::unit::{self, Caller, Start};
+use crate::{broker, http, logs, network, sys};
 
 /// systemd's first socket. Source: sd_listen_fds(3).
 const LISTENER: i32 = 3;
@@ -95,8 +88,8 @@ pub fn serve() -> Result<(), Error> {
     }
     // docker-api.service cannot depend on it, because it must be able to start during a shutdown.
     if !["active", "reloading", "deactivating"].contains(&unit::show(owner::ENGINE).get("ActiveState")) {
-        let started = Command::new("systemctl").args(["start", "docker.service"]).status();
-        started.map_err(|source| Error::Start { program: "systemctl", source })?;
+        // A request that needs it fails with the reason.
+        let _ = systemctl(&["start", "docker.service"]);
     }
     listen(&listener).map_err(Error::Serve)
 }

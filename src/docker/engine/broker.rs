@@ -3,9 +3,9 @@
 //! Access to the API socket is equivalent to root, so this grants nothing new. After an HTTP upgrade the
 //! client sends its standard streams, one line of JSON (`[arguments, directory, environment]`), and then a
 //! byte for each signal that it receives. The response is the worker's wait status, in four bytes.
+//!
+//! podman itself runs only as root in the machine's namespaces.
 
-use crate::{error::Error, front, hook, sys, unit::Caller};
-use proa_docker_model::{client, owner};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -21,6 +21,11 @@ use std::{
     },
     thread,
 };
+
+use proa_docker_model::{client, owner};
+use proa_podman_executor::Error;
+
+use crate::{front, hook, sys, unit::Caller};
 
 /// The client's upgrade request.
 pub const REQUEST: &[u8] =

@@ -2,8 +2,6 @@
 //!
 //! podman needs root and the machine's own namespaces. Any other caller uses [`crate::broker`].
 
-use crate::{broker, error::Error, front, podman, sys, unit::Caller};
-use proa_docker_model::{client, line, options};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -22,6 +20,11 @@ use std::{
     process::{self, Command, ExitStatus},
     sync::atomic::{AtomicI32, Ordering},
 };
+
+use proa_docker_model::{client, line, options};
+use proa_podman_executor::{Error, podman};
+
+use crate::{broker, front, sys, unit::Caller};
 
 /// The connection to which the signal handler writes.
 static CONNECTION: AtomicI32 = AtomicI32::new(-1);

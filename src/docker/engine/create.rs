@@ -1,21 +1,5 @@
 //! `docker run` and `docker create`.
 
-use crate::{
-    bring,
-    error::Error,
-    logs,
-    podman::{self, STORAGE, ask, become_podman, persistent_containers, records},
-    reserve, sys,
-    unit::{self, Caller},
-};
-use proa_docker_model::{
-    image_name,
-    link::Link,
-    log::Query,
-    owner, restart,
-    run::{Place, Run},
-    store,
-};
 use std::{
     convert::Infallible,
     fs, io,
@@ -24,6 +8,15 @@ use std::{
     thread::{self, sleep},
     time::{Duration, Instant},
 };
+
+use proa_docker_model::run::{Place, Run};
+use proa_docker_model::{link::Link, log::Query, owner, restart};
+use proa_podman_executor::podman::{self, STORAGE, ask, become_podman, persistent_containers, records};
+use proa_podman_executor::{Error, bring, reserve};
+use proa_podman_model::{image_name, store};
+
+use crate::unit::{self, Caller};
+use crate::{logs, sys};
 
 /// Containers that vanish when they end, each with the cgroup that it was in.
 const PASSING: &str = "/run/proa/containers";

@@ -1,20 +1,5 @@
 //! Runs a `docker` command with podman, as root in the machine's own namespaces.
 
-use crate::{
-    bring, create,
-    error::Error,
-    logs, network,
-    podman::{self, PODMAN, become_podman, records},
-    reserve, sys,
-    unit::{Caller, Start},
-};
-use proa_docker_model::{
-    line::{self, Line},
-    log::Query,
-    options::{self, Opt},
-    run::Run,
-    store, tables,
-};
 use std::{
     convert::Infallible,
     env,
@@ -24,6 +9,16 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+
+use proa_docker_model::line::{self, Line};
+use proa_docker_model::options::{self, Opt};
+use proa_docker_model::{log::Query, run::Run, tables};
+use proa_podman_executor::podman::{self, PODMAN, become_podman, records};
+use proa_podman_executor::{Error, bring, reserve};
+use proa_podman_model::store;
+
+use crate::unit::{Caller, Start};
+use crate::{create, logs, network, sys};
 
 /// podman's exit status for its own errors. Docker has it only for `run` and for bad flags.
 const PODMAN_ERROR: i32 = 125;

@@ -1,7 +1,10 @@
 //! `dockerd hook NAME`: the entry points that podman, conmon, systemd and the API service call.
 
-use crate::{broker, create, error::Error, log_rotation, monitor, restart, unit};
 use std::{path::Path, process::Command};
+
+use proa_podman_executor::Error;
+
+use crate::{broker, create, log_rotation, monitor, restart, unit};
 
 /// The program that runs the hooks.
 pub const DOCKERD: &str = "/usr/bin/dockerd";

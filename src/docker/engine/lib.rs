@@ -6,11 +6,9 @@
 //! clears up.
 
 mod api;
-mod bring;
 mod broker;
 mod client;
 mod create;
-mod error;
 mod front;
 mod hook;
 mod http;
@@ -18,20 +16,12 @@ mod log_rotation;
 mod logs;
 mod monitor;
 mod network;
-mod podman;
 mod prepare;
-mod prune;
-mod recovery;
-mod reserve;
 mod restart;
 mod sys;
 mod unit;
 
 pub use api::serve;
-pub use bring::{bring, remove_build_containers};
 pub use client::run;
-pub use error::Error;
 pub use hook::hook;
-pub use podman::{STORAGE, podman, records};
 pub use prepare::prepare;
-pub use reserve::{admit, exclude as exclude_from_reserve, restore_ballast};

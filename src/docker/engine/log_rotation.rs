@@ -4,7 +4,6 @@
 //! second name, a numbered segment in the container's directory, and removes the oldest segments. It holds
 //! a shared lock on that directory for as long as conmon writes.
 
-use crate::{hook, podman, sys};
 use std::{
     ffi::CString,
     fs::{self, File},
@@ -20,6 +19,10 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
 };
+
+use proa_podman_executor::podman;
+
+use crate::{hook, sys};
 
 /// The segments of one container's log. The last one is the current file.
 #[derive(Clone)]

@@ -1,11 +1,5 @@
 //! Reads a container's log across rotations. podman reads only the current file.
 
-use crate::{log_rotation::Segments, podman, sys};
-use proa_docker_model::{
-    log::{Query, Record},
-    timestamp,
-};
-use serde_json::Value;
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, Seek, SeekFrom},
@@ -18,6 +12,13 @@ use std::{
     thread,
     time::{Duration, SystemTime},
 };
+
+use proa_docker_model::log::{Query, Record};
+use proa_docker_model::timestamp;
+use proa_podman_executor::podman;
+use serde_json::Value;
+
+use crate::{log_rotation::Segments, sys};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A slow reader keeps this many removed segments on the disk before it misses one: 128 MiB by default.

@@ -1,10 +1,19 @@
 //! The step between podman and conmon. Every start of a container passes here, whether it comes from a
 //! command, the API or a restart policy. podman holds the container's lock meanwhile.
+//!
+//! The hook applies ownership, links, log rotation and the restart backoff. Its state is in annotations, and in
+//! `proa-*` files in the container's directory.
+//!
+//! A container runs in its unit's cgroup, and its monitor runs outside. SIGKILL to the unit kills the container,
+//! and the monitor survives to clean up.
 
-use crate::{error::Error, hook, log_rotation, network, podman, restart, unit};
-use proa_docker_model::{conmon::Arguments, link::Link, log, owner, spec};
-use serde_json::Value;
 use std::{convert::Infallible, fs, os::unix::process::CommandExt, path::Path, process::Command};
+
+use proa_docker_model::{conmon::Arguments, link::Link, log, owner, spec};
+use proa_podman_executor::{Error, podman};
+use serde_json::Value;
+
+use crate::{hook, log_rotation, network, restart, unit};
 
 const CONMON: &str = "/usr/bin/conmon";
 

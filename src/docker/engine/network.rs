@@ -1,8 +1,10 @@
 //! The firewall rules and sysctls through which containers reach the store.
 
-use crate::error::Error;
-use serde_json::Value;
 use std::{fs, process::Command};
+
+use proa_podman_executor::Error;
+use proa_system::command::{self, QUERY_TIMEOUT};
+use serde_json::Value;
 
 const SCRIPT: &str = "/usr/lib/proa/container-network";
 const NETD: &str = "/usr/bin/netd";
@@ -22,13 +24,7 @@ fn apply_firewall() -> Result<(), Error> {
 }
 
 fn run(program: &'static str, arguments: &[&str]) -> Result<(), Error> {
-    let output =
-        Command::new(program).args(arguments).output().map_err(|source| Error::Start { program, source })?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
-        return Err(Error::Failed { line: program.to_owned(), said });
-    }
-    Ok(())
+    Ok(command::output(Command::new(program).args(arguments), QUERY_TIMEOUT).map(drop)?)
 }
 
 /// Lets the bridges of podman's networks route to the store on loopback. A bridge exists only while it

@@ -1,9 +1,13 @@
 //! What a machine needs before its first container.
 
-use crate::{bring, error::Error, network, podman, reserve};
+use std::{fs, path::Path};
+
 use proa_base::settings::Settings;
 use proa_docker_model::registries;
-use std::{fs, path::Path, process::Command};
+use proa_podman_executor::{Error, bring, podman, reserve};
+use proa_system::systemd::systemctl;
+
+use crate::network;
 
 /// The engine's file about registries; `/etc/containers` links to it.
 const REGISTRIES: &str = "/run/proa/registries.conf";
@@ -25,9 +29,7 @@ pub fn prepare(settings: &Settings) -> Result<(), Error> {
     bring::recover()?;
     if !podman::persistent_containers().is_empty() {
         // Containers started from here would inherit this unit's access to the disk reserve.
-        let queued =
-            Command::new("systemctl").args(["start", "--no-block", "docker-restart.service"]).status();
-        queued.map_err(|source| Error::Start { program: "systemctl", source })?;
+        systemctl(&["start", "--no-block", "docker-restart.service"])?;
     }
     Ok(())
 }

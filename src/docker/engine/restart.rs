@@ -1,16 +1,14 @@
 //! Applies restart policies: with a backoff, only while the owning unit runs, and at boot.
 
-use crate::{
-    error::Error,
-    podman::{self, PODMAN},
-    unit,
-};
-use proa_docker_model::{
-    owner::{self, ENGINE},
-    restart, timestamp,
-};
-use serde_json::Value;
 use std::{env, fs, process::Command, thread, time::Duration};
+
+use proa_docker_model::owner::{self, ENGINE};
+use proa_docker_model::{restart, timestamp};
+use proa_podman_executor::Error;
+use proa_podman_executor::podman::{self, PODMAN};
+use serde_json::Value;
+
+use crate::unit;
 
 /// A file in a container's directory from its start until a user stops it. podman forgets that at boot.
 const WANTED: &str = "proa-wanted";

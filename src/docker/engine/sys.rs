@@ -1,16 +1,20 @@
 //! System calls that the standard library lacks.
 
-use std::{
-    ffi::CStr,
-    fs::File,
-    io, mem,
-    os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
-        unix::{net::UnixStream, process::CommandExt},
-    },
-    process::Command,
-    ptr, thread,
+use std::ffi::CStr;
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::{self, MaybeUninit};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::{net::UnixStream, process::CommandExt};
+use std::{process::Command, ptr, thread};
+
+use rustix::fs::CWD;
+use rustix::mount::{
+    MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree,
 };
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// Turns the result -1 into the error.
 pub fn check<T: From<i8> + PartialEq>(result: T) -> io::Result<T> {
@@ -49,46 +53,26 @@ pub fn peer_pid(stream: &UnixStream) -> io::Result<u32> {
     Ok(peer.pid.cast_unsigned())
 }
 
-/// An SCM_RIGHTS message with three descriptors. Source: cmsg(3).
-#[repr(C)]
-struct Rights {
-    header: libc::cmsghdr,
-    descriptors: [RawFd; 3],
-}
-
-const RIGHTS_BYTES: usize = size_of::<libc::cmsghdr>() + size_of::<[RawFd; 3]>();
-
-/// Calls sendmsg or recvmsg with one byte of data, and returns the descriptors in the message afterwards.
-fn transfer(descriptors: [RawFd; 3], call: impl Fn(&mut libc::msghdr) -> isize) -> io::Result<[RawFd; 3]> {
-    let header =
-        libc::cmsghdr { cmsg_len: RIGHTS_BYTES, cmsg_level: libc::SOL_SOCKET, cmsg_type: libc::SCM_RIGHTS };
-    let (mut rights, mut byte) = (Rights { header, descriptors }, 0u8);
-    let mut data = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
-    // SAFETY: all zeros is a valid msghdr.
-    let mut message: libc::msghdr = unsafe { mem::zeroed() };
-    (message.msg_iov, message.msg_iovlen) = (&raw mut data, 1);
-    (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), RIGHTS_BYTES);
-    check(call(&mut message))?;
-    Ok(if rights.header.cmsg_type == libc::SCM_RIGHTS { rights.descriptors } else { [-1; 3] })
-}
-
 /// Sends standard input, output and error.
 pub fn send_stdio(stream: &UnixStream, descriptors: [RawFd; 3]) -> io::Result<()> {
-    // SAFETY: the message points to buffers that outlive the call.
-    transfer(descriptors, |message| unsafe { libc::sendmsg(stream.as_raw_fd(), message, 0) }).map(drop)
+    // SAFETY: the caller keeps them open during the call.
+    let descriptors = descriptors.map(|descriptor| unsafe { BorrowedFd::borrow_raw(descriptor) });
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    Ok(sendmsg(stream, &[IoSlice::new(&[0])], &mut control, SendFlags::empty()).map(drop)?)
 }
 
 /// Receives the descriptors of [`send_stdio`].
 pub fn receive_stdio(stream: &UnixStream) -> io::Result<[OwnedFd; 3]> {
-    // SAFETY: the message points to buffers that outlive the call.
-    let received = transfer([-1; 3], |message| unsafe {
-        libc::recvmsg(stream.as_raw_fd(), message, libc::MSG_CMSG_CLOEXEC)
-    })?;
-    // SAFETY: the kernel has just created each descriptor that is not -1.
-    match received.map(|fd| (fd >= 0).then(|| unsafe { OwnedFd::from_raw_fd(fd) })) {
-        [Some(input), Some(output), Some(error)] => Ok([input, output, error]),
-        _ => Err(io::Error::other("expected three file descriptors")),
-    }
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(stream, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let received: Vec<OwnedFd> = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(descriptors)) => descriptors.collect(),
+        _ => Vec::new(),
+    };
+    received.try_into().map_err(|_| io::Error::other("expected three file descriptors"))
 }
 
 /// Runs `work` in a thread that may change its root directory and mount namespace.
@@ -101,20 +85,16 @@ pub fn with_own_root<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io
 /// Enters a new mount namespace, and mounts the file tree that process `pid` sees at `target`.
 pub fn mount_root_of(pid: u32, target: &CStr) -> io::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
-    let (root, here) = (c"/".as_ptr(), libc::AT_FDCWD);
-    // SAFETY: an open descriptor and a C string.
-    let tree = with_own_root(|| unsafe {
-        check(libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNS))?;
-        let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | libc::AT_RECURSIVE.cast_unsigned();
-        check(libc::syscall(libc::SYS_open_tree, here, c"/".as_ptr(), flags))
+    let tree = with_own_root(|| {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+        let flags =
+            OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+        Ok(open_tree(CWD, "/", flags)?)
     })?;
-    // SAFETY: an open descriptor, C strings, and null for the arguments that mount ignores here.
-    unsafe {
-        check(libc::unshare(libc::CLONE_NEWNS))?;
-        check(libc::mount(ptr::null(), root, ptr::null(), libc::MS_REC | libc::MS_SLAVE, ptr::null()))?;
-        let flags = libc::MOVE_MOUNT_F_EMPTY_PATH;
-        check(libc::syscall(libc::SYS_move_mount, tree, c"".as_ptr(), here, target.as_ptr(), flags)).map(drop)
-    }
+    // SAFETY: no pointers.
+    check(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
+    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
+    Ok(move_mount(tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
 
 /// The local time zone's current offset, in seconds east of UTC.

@@ -1,8 +1,5 @@
 //! The systemd unit that owns a container: finding it, recording it, and stopping it.
 
-use crate::{error::Error, podman, sys};
-use proa_docker_model::owner::{self, ENGINE, Unit};
-use serde_json::Value;
 use std::{
     env,
     fs::{self, File},
@@ -12,6 +9,13 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+
+use proa_docker_model::owner::{self, ENGINE, Unit};
+use proa_podman_executor::{Error, podman};
+use proa_system::systemd;
+use serde_json::Value;
+
+use crate::sys;
 
 /// A file in a container's directory: the cgroup of its owner, in place of the one that created it.
 const OWNER: &str = "proa-owner";
@@ -25,10 +29,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The properties of the service with this cgroup; none if it is not a service.
 pub fn show(cgroup: &str) -> Unit {
-    let output = owner::unit_name(cgroup).and_then(|name| {
-        Command::new("systemctl").args(["show", "-p", Unit::PROPERTIES, "--", name]).output().ok()
-    });
-    Unit(output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default())
+    Unit(
+        owner::unit_name(cgroup)
+            .and_then(|name| systemd::show(Unit::PROPERTIES, &[name]).ok())
+            .unwrap_or_default(),
+    )
 }
 
 /// The ID of a unit's current run; empty if it is stopped. Much cheaper than [`show`].
@@ -131,7 +136,7 @@ pub fn add_stop_hook(cgroup: &str, container: Option<&str>) {
         lock.lock()?;
         if is_needed() {
             prune_drop_ins()?;
-            Command::new("systemctl").arg("daemon-reload").status()?;
+            systemd::systemctl(&["daemon-reload"])?;
         }
         Ok(())
     };

@@ -4,11 +4,9 @@
 //! The engine is podman. It takes nearly all of docker's commands as they are; what it
 //! lacks, and what people wrote between 2013 and today, is translated here.
 
-pub mod cleanup;
 pub mod client;
 pub mod conmon;
 pub mod create;
-pub mod image_name;
 pub mod line;
 pub mod link;
 pub mod log;
@@ -16,13 +14,10 @@ pub mod options;
 pub mod owner;
 pub mod registries;
 pub mod request;
-pub mod reserve;
 pub mod response;
 pub mod restart;
-pub mod room;
 pub mod run;
 pub mod spec;
-pub mod store;
 pub mod tables;
 pub mod template;
 pub mod timestamp;

@@ -1,6 +1,6 @@
 //! Changes to a container's OCI runtime spec at each start, for settings that podman lacks.
 //!
-//! The settings are stored as annotations, which older releases ignore.
+//! The settings are stored as annotations.
 
 use crate::{link::Link, response::PODMAN_NETWORK};
 use serde_json::Value;

@@ -3,14 +3,11 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use proa_transport::tls::ClientTls;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::error::Error;
-use crate::login::Login;
-use crate::route::Route;
-use crate::timeouts::Timeouts;
-use proa_net::tls::ClientTls;
+use crate::{error::Error, login::Login, route::Route, timeouts::Timeouts};
 
 /// Whether a request may be carried out twice.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use proa_etcd_api::url::Url;
+use proa_transport::tls::{ClientTls, Stream};
+use proa_transport::{Socket, reach};
 use tokio::time::timeout;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
-
-use proa_net::tls::{ClientTls, Stream};
-use proa_net::{Socket, reach};
 
 /// Dials a member and, with TLS, shakes hands with it.
 #[derive(Clone)]

@@ -5,11 +5,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use proa_etcd_api::url::{self, Address, Url};
+use proa_transport::tls::{ClientTls, TlsFiles};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::dial::Dialer;
-use crate::error::Error;
-use proa_net::tls::{ClientTls, TlsFiles};
+use crate::{dial::Dialer, error::Error};
 
 /// A dead connection is noticed after this plus [`PING_TIMEOUT`]. Servers of
 /// the Go implementation close a connection pinged more often than every 5 s.

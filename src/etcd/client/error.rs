@@ -17,7 +17,7 @@ pub enum Error {
     },
     /// TLS settings that cannot be used; nothing was asked.
     #[error(transparent)]
-    Tls(#[from] proa_net::tls::TlsError),
+    Tls(#[from] proa_transport::tls::TlsError),
     /// No endpoint gave an answer in time. Trying again later is reasonable.
     #[error("store unavailable: {text}")]
     Unavailable {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
 use proa_key::{IdentityRecord, OUT_PREFIX, ShutOut, Sighting};
-use proa_net::tls::identities::{record_seen, set_revoked};
+use proa_transport::tls::identities::{record_seen, set_revoked};
 use tokio_stream::StreamExt as _;
 
 use crate::{Client, Error, WatchItem, prefix_range};

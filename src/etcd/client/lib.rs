@@ -10,19 +10,23 @@ mod error;
 pub mod identities;
 mod keep_alive;
 mod login;
+mod mirror;
 mod pass_on;
 mod pb;
 mod queue;
 mod route;
 mod timeouts;
+pub mod txn;
 mod watch;
 
 use std::sync::Arc;
 
 use call::{Caller, Repeat};
+
 pub use error::Error;
 pub use keep_alive::KeepAlive;
 use login::Login;
+pub use mirror::Delivery;
 use pb::{AuthClient, ClusterClient, KvClient, LeaseClient, MaintenanceClient};
 pub use proa_etcd_api as api;
 use proa_etcd_api::etcdserverpb::{
@@ -44,7 +48,7 @@ use proa_etcd_api::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse,
 };
-use proa_net::tls;
+use proa_transport::tls;
 use prost::bytes::Bytes;
 pub use queue::{Place, key_of};
 pub use timeouts::Timeouts;

@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use proa_etcd_api::etcdserverpb::{Member, MemberListRequest, StatusRequest};
+use proa_transport::tls::ClientTls;
 use tokio::{runtime::Handle, task::JoinHandle};
 use tonic::transport::Channel;
 
-use crate::endpoint::Members;
 use crate::error::{Error, classify, is_degraded};
 use crate::pb::{ClusterClient, MaintenanceClient};
-use crate::timeouts::Timeouts;
-use proa_net::tls::ClientTls;
+use crate::{endpoint::Members, timeouts::Timeouts};
 
 /// How old the member list may become: a member that was added is known a
 /// minute later, which costs one small request a minute.

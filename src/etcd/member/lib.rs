@@ -1,5 +1,11 @@
 //! One member of the cluster without its clients: the raft log, RocksDB, raft, the
 //! connections among members, and who watches what.
+//!
+//! Proa uses raft-rs but not its protobuf parser. rust-protobuf 2 has a recursion flaw (RUSTSEC-2024-0437), so
+//! peer frames and log records have their own bounded decoders.
+//!
+//! The raft log is the only write-ahead log, and RocksDB's own is disabled. The applied index is written
+//! atomically with the data, so replay after a crash is exact.
 
 pub mod answers;
 #[cfg(test)]

@@ -4,6 +4,9 @@
 //! writes, and starting under its old ID would let it elect a leader that lacks them. So it takes that ID only
 //! if **every** other listed member says that it has never run; one that does not respond may know better.
 //! If any says that it has, the leader replaces the old member with a learner under a new ID.
+//!
+//! While it waits, its peer port responds with an empty member list, because a closed port could be a member that
+//! is restarting. Outside a Proa machine, etcd's weaker check applies.
 
 /// A running member's record of the member at this machine's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

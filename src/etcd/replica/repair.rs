@@ -2,6 +2,9 @@
 //!
 //! The dead member is removed first, which never raises the quorum. The standby then takes the vacancy as a
 //! learner, and votes only once it has the data.
+//!
+//! A standby's join request triggers the replacement, so no member is removed without a successor. The server
+//! reads locksmithd's records to tell a reboot from a death.
 
 use std::time::Duration;
 

@@ -25,8 +25,8 @@ const LISTEN: Duration = Duration::from_millis(3_500);
 /// cluster: then it has to have heard the question's seal first.
 const GLANCE: Duration = Duration::from_millis(300);
 const SEALED_GLANCE: Duration = Duration::from_millis(1_300);
-/// How long unconfirmed beacons with this machine's ID delay the start. In a large cluster, an older release
-/// takes many seconds to echo a nonce. Without a limit, a replayed beacon would keep the member down.
+/// How long unconfirmed beacons with this machine's ID delay the start. In a large cluster, the original
+/// can take many seconds to echo a nonce. Without a limit, a replayed beacon would keep the member down.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Between two questions.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(found.iter().flatten().count(), 1, "{found:?}");
     }
 
-    /// A member on an older release, among hundreds of machines.
+    /// A member among hundreds of machines.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_copy_waits_for_an_original_that_is_slow_to_echo_its_nonce() {
         let folder = tempfile::tempdir().unwrap();

@@ -10,15 +10,15 @@ use std::{fs, io};
 
 use proa_etcd_api::{etcdserverpb::Member, url};
 use proa_etcd_member::node::{Bootstrap, Node, NodeError, is_member, write_durably};
-use proa_etcd_member::peer::{blank, question::Known, question::ask_members_at};
+use proa_etcd_member::peer::blank;
+use proa_etcd_member::peer::question::{Known, ask_members_at};
 use proa_etcd_replica::enrollment::{Record, Response, Step, decide};
 use proa_etcd_replica::ids;
-use proa_net::tls::server::PeerTls;
+use proa_transport::tls::server::PeerTls;
 use tokio::sync::watch;
 
-use crate::config::Config;
-use crate::enter;
 use crate::run::{RunError, tell_systemd};
+use crate::{config::Config, enter};
 
 /// Exists from the request for a new membership until the member votes, and contains the store's size.
 /// A learner that an operator has added has no such file, and is not promoted.

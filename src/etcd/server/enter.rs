@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use proa_etcd_member::node::{MemberChange, Node};
 use proa_etcd_member::peer::question::{Entry, MIN_RETRY, ask_entry};
-use proa_net::tls::server::PeerTls;
+use proa_transport::tls::server::PeerTls;
 use tokio::sync::watch;
 
-use crate::lan::LanConfig;
-use crate::{replacement, seal};
+use crate::{lan::LanConfig, replacement, seal};
 
 /// The interval between a learner's requests for promotion.
 const ASK_EVERY: Duration = Duration::from_secs(3);

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
-use proa_net::tls::{ClientTls, TlsFiles};
-use proa_net::web::{Line, Proxies, Target};
+use proa_transport::tls::{ClientTls, TlsFiles};
+use proa_transport::web::{Line, Proxies, Target};
 use tokio::time::timeout;
 
 /// Longest time for a request and its answer.

@@ -2,19 +2,20 @@
 //!
 //! Machines and operators may do everything. Others are restricted by the [`Bounds`] of their connection,
 //! in addition to etcd's users and roles, and apps by a share of the quota.
+//!
+//! Local programs get the app role without an identity. They are recognized by the connection's loopback
+//! destination.
 
 use std::sync::Arc;
 
 use proa_etcd_member::node::Node;
 use proa_etcd_store::Bounds;
 use proa_key::Role;
-use proa_net::tls::server::Caller;
+use proa_transport::tls::server::Caller;
 
 use crate::auth::{AppQuota, Connection, Restriction};
-use crate::config::Config;
-use crate::grpc::Front;
 use crate::reservations::{App, Reservations};
-use crate::space::Space;
+use crate::{config::Config, grpc::Front, space::Space};
 
 /// The parts of the store that apps and containers may neither read nor write. Each prefix ends with a
 /// slash. The modules that keep data there name them; the store knows none by itself.

@@ -4,13 +4,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proa_etcd_api::command::{Command, command::Op};
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
-use proa_etcd_api::mvccpb::KeyValue;
+use proa_etcd_api::{command::Command, command::command::Op, mvccpb::KeyValue};
 use proa_etcd_client::prefix_range;
 use proa_etcd_member::node::Node;
 use proa_key::{IdentityRecord, OUT_PREFIX, ShutOut, Sighting};
-use proa_net::tls::identities;
+use proa_transport::tls::identities;
 
 /// Between two reads of the revocation list; each is one seek in the local database.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

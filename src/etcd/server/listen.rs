@@ -13,18 +13,15 @@ use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use proa_net::Socket;
-use proa_net::listener::http::{Connection, drive};
-use proa_net::listener::{Activity, FirstRequestTimeout, Limits, Listener, Server, Ticket};
-use proa_net::tls::Stream;
-use proa_net::tls::server::{Caller, ClientName, ServerTls};
+use proa_transport::listener::http::{Connection, drive};
+use proa_transport::listener::{Activity, FirstRequestTimeout, Limits, Listener, Server, Ticket};
+use proa_transport::tls::server::{Caller, ClientName, ServerTls};
+use proa_transport::{Socket, tls::Stream};
 use tonic::body::Body;
 
-use crate::authority::Filtered;
 use crate::grpc::{Front, Services};
-use crate::header_timer::HeaderTimer;
-use crate::joining::Joining;
 use crate::together::{Arrived, Together};
+use crate::{authority::Filtered, header_timer::HeaderTimer, joining::Joining};
 
 /// Connections of clients; each takes a descriptor and some 10 KiB.
 pub(crate) const CLIENT_LIMITS: Limits = Limits::of(8192);

@@ -4,12 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proa_base::copied::take_new_id;
-use proa_base::ids::MachineId;
+use proa_base::{copied::take_new_id, ids::MachineId};
 use proa_etcd_member::node::{Bootstrap, NodeError, is_member};
-use proa_net::listener::Listener;
-use proa_net::tls::ClientTls;
-use proa_net::tls::server::{PeerTls, ServerTls};
+use proa_transport::tls::server::{PeerTls, ServerTls};
+use proa_transport::{listener::Listener, tls::ClientTls};
 use tokio::sync::watch;
 
 use crate::config::{Cluster, Config, Fallback, Registration, SrvDomain, SrvRole, Start};

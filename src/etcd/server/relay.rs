@@ -16,15 +16,16 @@ use std::time::{Duration, Instant};
 use proa_base::settings::{Program, Settings, checks, setting, switch};
 use proa_etcd_api::url::{self, is_on_network};
 use proa_etcd_member::peer::question;
-use proa_net::listener::{Limits, Listen, Listener, Server, Ticket, Tier};
-use proa_net::tls::{ClientTls, HANDSHAKE_RECORD, Stream, require_tls};
-use proa_net::{Socket, reach};
+use proa_transport::listener::{Limits, Listen, Listener, Server, Ticket, Tier};
+use proa_transport::tls::{ClientTls, HANDSHAKE_RECORD, Stream, require_tls};
+use proa_transport::{Socket, reach};
 use tokio::io::{AsyncWriteExt as _, copy, split};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::run::tell_systemd;
 use crate::settings::{domain, label};
+
 pub use programs::Programs;
 use records::Records;
 

@@ -2,6 +2,9 @@
 //!
 //! fleetd keeps the reservations in the store, as a JSON object that maps each prefix to its stack. They are checked
 //! before a request is proposed, so members of other releases apply the same log.
+//!
+//! A stack is recognized by its replicas' addresses, so clients need no credentials. A relaying machine names the
+//! stack in its client certificate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

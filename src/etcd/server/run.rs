@@ -6,18 +6,17 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proa_etcd_api::etcdserverpb::Member;
-use proa_etcd_api::mvccpb::Event;
 use proa_etcd_api::url::{self, Address, is_on_network};
+use proa_etcd_api::{etcdserverpb::Member, mvccpb::Event};
 use proa_etcd_member::log_dir::{self, LogDirError};
 use proa_etcd_member::node::{
     Bootstrap, EventSink, Node, NodeConfig, NodeError, StopReason, follow_leaders, is_member,
 };
 use proa_etcd_member::watch::hub::{self, Hub};
-use proa_net::host;
-use proa_net::listener::{Listen, Listener};
-use proa_net::tls::server::{PeerTls, ServerTls};
-use proa_net::tls::{Pass, TlsError, read_keys};
+use proa_transport::host;
+use proa_transport::listener::{Listen, Listener};
+use proa_transport::tls::server::{PeerTls, ServerTls};
+use proa_transport::tls::{Pass, TlsError, read_keys};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;

@@ -5,6 +5,8 @@
 //! beacons announces its nonce with an empty one, a *challenge*.
 //!
 //! The seal follows the beacon as a protobuf field that machines without a key skip.
+//!
+//! No clock can be trusted at this stage, and a replayed beacon would make a machine conclude that it is a clone.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -13,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use proa_etcd_replica::founding::ALIVE_MS;
 use proa_key::{ClusterKey, Keys, TAG_BYTES};
-use proa_net::tls::{Fresh, TlsError, read_keys};
+use proa_transport::tls::{Fresh, TlsError, read_keys};
 use prost::Message as _;
 
 /// How long a number is told; it counts for as long again.
@@ -30,7 +32,7 @@ const MAX_CHALLENGES: usize = 8_192;
 /// Another machine's nonce.
 struct Nonce {
     received: Instant,
-    /// Older releases challenge every second without need, so nonces from beacons are echoed first.
+    /// Whether it came without a beacon. Nonces from beacons are echoed first.
     is_challenge: bool,
     /// The number of the last message that echoed it; 0 for none.
     echoed_in: u64,

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use proa_net::tls::TlsError;
+use proa_transport::tls::TlsError;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
 
-    use proa_net::tls::server::{ServerRules, ServerTls};
+    use proa_transport::tls::server::{ServerRules, ServerTls};
 
     #[test]
     fn a_certificate_is_made_once_and_renewed_before_its_end() {

@@ -140,7 +140,7 @@ pub async fn watch(space: Arc<Space>, node: Node, folder: std::path::PathBuf, qu
 }
 
 /// Keeps this member's alarm in step with its quota. As the leader, also clears the alarms of absent
-/// members while the data is within the quota: older releases raise one for their own full disk.
+/// members while the data is within the quota, because they cannot clear their own.
 async fn keep_alarms(space: Arc<Space>, node: Node) {
     loop {
         // Compared with what is raised, not with what was done last: an alarm

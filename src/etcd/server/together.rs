@@ -3,6 +3,8 @@
 //! With a task for each request, every answer wakes the connection, which then
 //! writes it to the socket alone. Here all that are ready are answered first, and
 //! leave together.
+//!
+//! Watch events bypass the generated services, so that many fit in one frame.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};

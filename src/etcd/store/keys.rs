@@ -15,6 +15,8 @@
 //! away, and so is the one visible at a revision. The escape keeps the order
 //! of user keys: byte 0 becomes `00 FF`, the end is `00 01`. For key `a` at
 //! revision 5.0: `4B 61 00 01 FFFFFFFFFFFFFFFA FFFFFFFF 00`.
+//!
+//! Large values are stored apart from key metadata, because RocksDB reads a whole block to skip over one value.
 
 /// Keys with this prefix are the server's own; the store never touches them.
 pub const RAFT_PREFIX: &[u8] = b"M/raft/";

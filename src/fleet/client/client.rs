@@ -9,8 +9,8 @@ use hyper::{
     client::conn::http1,
 };
 use proa_etcd_api::url::{Address, Url};
-use proa_net::tls::{ClientTls, TlsFiles};
-use proa_net::web::{Line, Proxies, Target};
+use proa_transport::tls::{ClientTls, TlsFiles};
+use proa_transport::web::{Line, Proxies, Target};
 
 /// The largest answer that is read into memory: 10 000 units of 4 KiB.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
@@ -193,7 +193,7 @@ pub async fn stream(
 
 async fn exchange(
     endpoint: &Endpoint,
-    request: Request<crate::http::Body>,
+    request: Request<proa_transport::http::Body>,
 ) -> Result<Response<Incoming>, Error> {
     let failed = |source| Error::Connect { endpoint: endpoint.clone(), source };
     let proxies = if endpoint.is_near { Proxies::default() } else { Proxies::of_environment() };

@@ -23,28 +23,21 @@ use hyper::body::Incoming;
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error as StoreError;
 use proa_fleet_client::{EXIT_STATUS, OPEN, OWN_CLIENT};
-use proa_fleet_model::{
-    api::{self, ApiError, Existing, Put, from_json, judge_put, judge_restart},
-    cordon, lookup,
-    registry::{CordonRecord, DesiredState, Key, MetadataRecord},
-    service::{commands::check_unmanaged, records::Phase},
-    txn::{self, destroy_unit, set_metadata},
-    unit_name::UnitName,
-};
+use proa_fleet_model::api::{self, ApiError, Existing, Put, from_json, judge_put, judge_restart};
+use proa_fleet_model::registry::{CordonRecord, DesiredState, Key, MetadataRecord};
+use proa_fleet_model::service::commands::check_unmanaged;
+use proa_fleet_model::service::records::Phase;
+use proa_fleet_model::txn::{self, destroy_unit, set_metadata};
+use proa_fleet_model::unit_name::UnitName;
+use proa_fleet_model::{cordon, lookup};
+use proa_fleet_registry::store::{Place, Store};
+use proa_fleet_registry::{cache::Cache, config::Config, mirror::Mirror};
+use proa_transport::http::{Body, empty, full, json, read_body};
 
-use crate::{
-    cache::Cache,
-    config::Config,
-    discovery,
-    http::{Body, empty, full, json, read_body},
-    journal::{self, Scope},
-    journal_slots::{self, Pool, Slot, Slots},
-    mirror::Mirror,
-    patch::Patch,
-    people::User,
-    route::{Route, Which, route},
-    store::{Place, Store},
-};
+use crate::journal::{self, Scope};
+use crate::journal_slots::{self, Pool, Slot, Slots};
+use crate::route::{Route, Which, route};
+use crate::{discovery, patch::Patch, people::User};
 
 /// Tells a machine that another one has passed a request on to it: not to pass it on again.
 const FORWARDED: &str = "proa-forwarded";
@@ -132,7 +125,7 @@ impl Api {
             }
             Route::MachineJournal(_, services, wanted) => self.journal_of(&services, wanted, &request).await,
             Route::MachineUsage(_) => {
-                Ok(json(StatusCode::OK, &crate::usage::read(&self.config.units_directory)))
+                Ok(json(StatusCode::OK, &proa_fleet_registry::usage::read(&self.config.units_directory)))
             }
             Route::Images => machine::relay_to_proad(request).await,
             Route::Discovery => Ok(json(StatusCode::OK, &discovery::document())),

@@ -10,24 +10,18 @@ use std::{sync::Arc, time::Duration};
 
 use proa_base::random::random;
 use proa_etcd_client::Error;
-use proa_fleet_model::{
-    cluster::Cluster,
-    registry::{Key, LeaderRecord, LeaseId, Revision},
-    txn::{campaign, depose},
-};
+use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::registry::{Key, LeaderRecord, LeaseId, Revision};
+use proa_fleet_model::txn::{campaign, depose};
+use proa_fleet_registry::store::{Change, Store};
+use proa_fleet_registry::{config::Config, secrets::Vault};
 use tokio::{
     sync::watch,
     task::JoinSet,
     time::{sleep, timeout},
 };
 
-use crate::{
-    config::Config,
-    membership, original,
-    secrets::Vault,
-    store::{Change, Store},
-    watchdog,
-};
+use crate::{membership, original, watchdog};
 
 /// The shortest TTL of the leader's lease, which is most of a failover. The store extends all leases when it
 /// elects a leader of its own.
@@ -81,11 +75,9 @@ pub async fn run(store: Store, config: Arc<Config>, lease: watch::Sender<Option<
     }
 }
 
-/// Whether there is no engine, or one of an earlier release.
+/// Whether there is no engine, or one that is too old for this release's records.
 fn is_vacant(cluster: &Cluster) -> bool {
-    cluster.leader().is_none_or(|leader| {
-        leader.record.as_ref().is_some_and(|record| !(record.services && record.pending && record.stateful))
-    })
+    cluster.leader().is_none_or(|leader| leader.record.is_some() && !cluster.has_pending_records())
 }
 
 /// Follows the leader's record. Returns it when it is time to campaign, or to read it again.

@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, fs, io, path::PathBuf, process::Stdio, time::Duration};
 
 use proa_fleet_model::unit_name::UnitName;
+use proa_fleet_registry::config::Config;
 use tokio::{process::Command, time::timeout};
-
-use crate::config::Config;
 
 const UNIT: &str = "fleet-fence.service";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);

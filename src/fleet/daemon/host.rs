@@ -3,8 +3,7 @@
 use std::{env, fs, path::PathBuf};
 
 use proa_fleet_model::{registry::Host, service::spec::Resources};
-
-use crate::config::Config;
+use proa_fleet_registry::config::Config;
 
 /// The host name and capacity for the machine's record.
 pub fn describe() -> Host {

@@ -14,6 +14,7 @@ use std::{
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};
+
 pub use proa_fleet_model::journal::{MAX_LINES, Output};
 use proa_fleet_model::{service::name::Name, unit_name::UnitName};
 use tokio::{
@@ -22,7 +23,7 @@ use tokio::{
     process::{Child, Command},
 };
 
-use crate::http::Body;
+use proa_transport::http::Body;
 
 /// How much is read from the child at a time.
 const CHUNK_BYTES: usize = 16 << 10;

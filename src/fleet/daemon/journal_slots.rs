@@ -4,8 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use http::Request;
 use proa_key::Role;
-
-use crate::delegation::Principal;
+use proa_transport::delegation::Principal;
 
 /// The header that names the viewer for whom a machine forwards a request, percent-encoded.
 pub const FOR_VIEWER: &str = "proa-for-viewer";

@@ -16,14 +16,14 @@
 //! next one finds them in the units directory and adopts them. (The original
 //! stops every unit when its daemon is asked to end; that turned a restart of
 //! the daemon into an outage.)
+//!
+//! fleetd connects to etcd over a socket, even on the same machine, so either can crash independently. Its
+//! watches end with their connection: reading a schedule again is cheaper for the store than scanning its history
+//! for every machine.
 
 mod agent;
 mod api;
-pub mod cache;
-pub mod certificates;
 
-pub mod config;
-pub mod delegation;
 mod discovery;
 mod disk_probe;
 mod engine;
@@ -35,7 +35,6 @@ pub mod journal;
 mod journal_slots;
 mod locks;
 mod membership;
-pub mod mirror;
 mod network_starter;
 mod offline;
 mod original;
@@ -46,18 +45,13 @@ mod quadlet;
 mod reporter;
 mod route;
 mod schedule;
-mod secrets;
+mod secret_files;
 mod serve;
 pub mod simulation;
-pub mod store;
 mod suspicion;
 mod systemd;
 mod units_dir;
-pub mod usage;
 mod watchdog;
 
 pub use original::ORIGINAL_PREFIX;
-pub use proa_fleet_client::{EXIT_STATUS, OPEN, OWN_CLIENT, client, http};
-pub use route::decode;
-pub use secrets::{Vault, rotation::KEYRING_FILE};
 pub use serve::{Failed, run};

@@ -7,23 +7,17 @@
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
-use proa_fleet_model::{
-    registry::{Key, LeaseId, Revision},
-    service::records::CatalogKey,
-    txn::{Op, Txn, fence_writes, unchanged},
-    unit_name::UnitName,
-};
+use proa_fleet_model::registry::{Key, LeaseId, Revision};
+use proa_fleet_model::txn::{Op, Txn, fence_writes, unchanged};
+use proa_fleet_model::{service::records::CatalogKey, unit_name::UnitName};
+use proa_fleet_registry::{config::Config, store::Store};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
-use crate::{
-    config::Config,
-    fence::{Fence, uptime_cs},
-    schedule::Schedule,
-    store::Store,
-};
+use crate::fence::{Fence, uptime_cs};
+use crate::schedule::Schedule;
 
 /// The time between two renewals, and between two attempts to acquire a lock.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -15,23 +15,18 @@ use std::{
 
 use proa_base::copied::take_new_id;
 use proa_etcd_client::Error;
-use proa_fleet_model::{
-    cluster::Cluster,
-    registry::{Degradation, Key, LeaseId, MachineRecord, Recovery, Revision, schedule_prefix},
-    suspicion::Votes,
-    txn::announce_machine,
+use proa_fleet_model::registry::{
+    Degradation, Key, LeaseId, MachineRecord, Recovery, Revision, schedule_prefix,
 };
+use proa_fleet_model::{cluster::Cluster, suspicion::Votes, txn::announce_machine};
+use proa_fleet_registry::config::Config;
+use proa_fleet_registry::store::{Place, Store};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
-use crate::{
-    config::Config,
-    store::{Place, Store},
-    units_dir::Boot,
-    watchdog,
-};
+use crate::{units_dir::Boot, watchdog};
 
 /// Between two attempts to reach a store that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use proa_fleet_model::{cluster::Cluster, registry::PREFIX};
+use proa_fleet_registry::store::Store;
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    store::Store,
-    systemd::{Bus, Error, ServiceManager, Systemd},
-};
+use crate::systemd::{Bus, Error, ServiceManager, Systemd};
 
 const UNIT: &str = "netd.service";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

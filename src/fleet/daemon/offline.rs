@@ -5,16 +5,17 @@
 
 use std::{collections::BTreeMap, fs, io, sync::Arc, time::Duration};
 
-use proa_fleet_model::{
-    registry::{DesiredState, ScheduleRecord},
-    service::{container::SecretBytes, records::SecretId, start_order},
-    unit_file::UnitFile,
-    unit_name::UnitName,
-};
+use proa_fleet_model::registry::{DesiredState, ScheduleRecord};
+use proa_fleet_model::service::container::SecretBytes;
+use proa_fleet_model::service::records::SecretId;
+use proa_fleet_model::service::start_order;
+use proa_fleet_model::unit_file::UnitFile;
+use proa_fleet_model::unit_name::UnitName;
+use proa_fleet_registry::{config::Config, secrets::keyring::Keyring};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
-use crate::{config::Config, schedule::Schedule, secrets::keyring::Keyring};
+use crate::schedule::Schedule;
 
 const FILE: &str = "/var/lib/proa/pinned-replicas";
 /// The wait for the store. It covers an election, and a failover from this machine's own member.

@@ -6,11 +6,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use http::Method;
-use proa_net::web::ask::{Place, ask};
+use proa_fleet_registry::config::Config;
+use proa_transport::web::ask::{Place, ask};
 use serde::Deserialize;
 use tokio::time::sleep;
-
-use crate::config::Config;
 
 /// The v2 directory in which the original fleet keeps its registry.
 pub const ORIGINAL_PREFIX: &str = "/_coreos.com/";

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request};
-use proa_base::audit::Entry;
-use proa_base::ids::MachineId;
+use proa_base::{audit::Entry, ids::MachineId};
 use proa_etcd_client::api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proa_etcd_client::{Client, Error, identities, prefix_range};
 use proa_fleet_model::api::ApiError;
+use proa_fleet_registry::config::Config;
 use proa_key::{OPEN_PREFIX, Role};
-use proa_net::tls::{Pass, read_keys};
-
-use crate::{config::Config, delegation::Principal};
+use proa_transport::delegation::Principal;
+use proa_transport::tls::{Pass, read_keys};
 
 /// Between two reads of the key file.
 const KEY_POLL_INTERVAL: Duration = Duration::from_secs(2);

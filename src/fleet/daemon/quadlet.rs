@@ -34,7 +34,7 @@ pub struct Generator {
 
 impl Generator {
     /// podman's generator, for the systemd instance in `config`.
-    pub fn of(config: &crate::config::Config) -> Self {
+    pub fn of(config: &proa_fleet_registry::config::Config) -> Self {
         Self {
             program: "/usr/libexec/podman/quadlet".into(),
             folder: config.units_directory.join(".quadlet"),

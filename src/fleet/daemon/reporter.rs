@@ -11,14 +11,11 @@ use std::{
 
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error;
-use proa_fleet_model::{
-    registry::{Key, LeaseId, Revision, StateRecord},
-    txn::{fence_writes, report_states},
-    unit_name::UnitName,
-};
+use proa_fleet_model::registry::{Key, LeaseId, Revision, StateRecord};
+use proa_fleet_model::txn::{fence_writes, report_states};
+use proa_fleet_model::unit_name::UnitName;
+use proa_fleet_registry::store::Store;
 use tokio::{sync::watch, time::sleep};
-
-use crate::store::Store;
 
 /// Between two attempts to reach a store that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ mod services;
 
 use http::{Method, StatusCode};
 use proa_base::ids::MachineId;
-pub use proa_fleet_client::decode;
+use proa_fleet_client::decode;
 use proa_fleet_model::{
     api::ApiError,
     lookup::{Files, MAX_BATCH_UNITS},
@@ -20,7 +20,7 @@ pub use services::ServiceRoute;
 pub enum Route {
     /// `GET /units`, with a page token.
     Units(Option<String>),
-    /// `GET /units?all=true`: one page, with summaries instead of files. Earlier releases ignore the parameter.
+    /// `GET /units?all=true`: one page, with summaries instead of files.
     AllUnits,
     /// `GET /state?all=true`: one page.
     AllStates,

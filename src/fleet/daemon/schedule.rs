@@ -12,28 +12,22 @@ use std::{
 use futures_util::FutureExt;
 use proa_base::ids::MachineId;
 use proa_etcd_client::Error;
-use proa_fleet_model::{
-    agent::Desired,
-    cluster::Cluster,
-    registry::{Key, Millis, PREFIX, Revision, schedule_prefix},
-    requirements::Requirements,
-    service::records::CatalogKey,
-    unit_file::{UnitFile, UnitHash},
-    unit_name::{UnitName, UnitType},
-};
+use proa_fleet_model::agent::Desired;
+use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::registry::{Key, Millis, PREFIX, Revision, schedule_prefix};
+use proa_fleet_model::requirements::Requirements;
+use proa_fleet_model::service::records::CatalogKey;
+use proa_fleet_model::unit_file::{UnitFile, UnitHash};
+use proa_fleet_model::unit_name::{UnitName, UnitType};
+use proa_fleet_registry::secrets::Vault;
+use proa_fleet_registry::secrets::delivery::{self, Delivery};
+use proa_fleet_registry::store::{Change, Place, Store};
 use tokio::{
     sync::watch,
     time::{sleep, sleep_until},
 };
 
-use crate::{
-    secrets::{
-        Vault,
-        delivery::{self, Delivery},
-    },
-    store::{Change, Place, Store},
-    watchdog,
-};
+use crate::watchdog;
 
 /// Between two full reads with a watch in place. A lost connection causes one as well.
 const RESYNC: Duration = Duration::from_secs(600);

@@ -3,31 +3,25 @@
 use std::{io, sync::Arc, time::Duration};
 
 use proa_fleet_model::registry::LeaseId;
-use proa_net::listener::Listener;
-use proa_net::tls::{Door, TlsError, server::ServerTls};
+use proa_fleet_registry::secrets::{Vault, rotation};
+use proa_fleet_registry::{config::Config, store::Store};
+use proa_transport::http::{self, CannotListen};
+use proa_transport::tls::{Door, TlsError};
+use proa_transport::{listener::Listener, tls::server::ServerTls};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
     task::JoinSet,
 };
 
-use crate::{
-    agent::{Agent, Support},
-    api::Api,
-    config::Config,
-    engine,
-    health::Monitor,
-    http::{self, CannotListen},
-    locks, membership, network_starter, offline, people,
-    quadlet::Generator,
-    reporter, schedule,
-    secrets::{Vault, rotation},
-    store::Store,
-    suspicion,
-    systemd::{Bus, Systemd},
-    units_dir::{self, UnitsDir},
-    watchdog::Watchdog,
-};
+use crate::agent::{Agent, Support};
+use crate::api::Api;
+use crate::health::Monitor;
+use crate::quadlet::Generator;
+use crate::systemd::{Bus, Systemd};
+use crate::units_dir::{self, UnitsDir};
+use crate::watchdog::Watchdog;
+use crate::{engine, locks, membership, network_starter, offline, people, reporter, schedule, suspicion};
 
 /// What may be spent on handing the engine's office over, and on requests under way, when the
 /// process ends.

@@ -7,20 +7,14 @@ use std::sync::Arc;
 
 use tokio::{sync::watch, task::JoinSet};
 
+use crate::agent::{Agent, Support};
+use crate::health::Monitor;
+use crate::quadlet::Generator;
+use crate::secret_files::SecretFiles;
 pub use crate::systemd::{Error, ServiceManager, UnitStatus};
-use crate::{
-    Failed,
-    agent::{Agent, Support},
-    config::Config,
-    engine,
-    health::Monitor,
-    membership,
-    quadlet::Generator,
-    reporter, schedule,
-    secrets::{Vault, files::SecretFiles},
-    store::Store,
-    units_dir::UnitsDir,
-};
+use crate::units_dir::UnitsDir;
+use crate::{Failed, engine, membership, reporter, schedule};
+use proa_fleet_registry::{config::Config, secrets::Vault, store::Store};
 
 /// Starts a machine with a connection of its own. Dropping the tasks cuts its power.
 ///

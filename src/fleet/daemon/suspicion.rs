@@ -40,7 +40,9 @@ fn read() -> Suspects {
 /// A refusal is a response, and a local error proves nothing.
 async fn is_silent(address: IpAddr) -> bool {
     // Firewalls between machines allow this port, and the kernel responds even if nothing listens.
-    match timeout(CONNECT_TIMEOUT, proa_net::host::connect(&address.to_string(), MACHINE_API_PORT)).await {
+    match timeout(CONNECT_TIMEOUT, proa_transport::host::connect(&address.to_string(), MACHINE_API_PORT))
+        .await
+    {
         Ok(result) => result.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable),
         Err(_) => true,
     }

@@ -15,8 +15,9 @@ use crate::txn::{KnownUnit, Txn, create_unit, replace_unit, restart_unit, revive
 use crate::unit_file::{UnitFile, UnitOption};
 use crate::unit_name::UnitName;
 
-/// Items on one page when the server was not told otherwise (`token_limit`).
-pub const DEFAULT_PAGE_LIMIT: u16 = 100;
+/// The prefix of proad's list of machines. A machine ID follows. The records have no lease, so a machine stays known
+/// until it is retired.
+pub const INVENTORY_PREFIX: &str = "/proa/machines/";
 /// The default port of the machine API, which also serves this one.
 pub const MACHINE_API_PORT: u16 = 2387;
 

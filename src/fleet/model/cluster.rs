@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use proa_base::ids::MachineId;
+use proa_base::{cluster_version::ClusterVersion, ids::MachineId};
 use serde::de::DeserializeOwned;
 
 use crate::registry::{
@@ -18,7 +18,8 @@ use crate::registry::{
     PendingRecord, Revision, ScheduleRecord, StateRecord, UnitRecord,
 };
 use crate::requirements::Requirements;
-use crate::service::{catalog::Catalog, volumes::pin_id};
+use crate::service::catalog::Catalog;
+use crate::service::volumes::pin_id;
 use crate::txn::KnownUnit;
 use crate::unit_file::{UnitFile, UnitHash};
 use crate::unit_name::UnitName;
@@ -339,7 +340,15 @@ impl Cluster {
 
     /// Whether there is an engine that keeps [`Self::pending`] current.
     pub fn has_pending_records(&self) -> bool {
-        self.leader.as_ref().and_then(|leader| leader.record.as_ref()).is_some_and(|record| record.pending)
+        let record = self.leader.as_ref().and_then(|leader| leader.record.as_ref());
+        record.is_some_and(|record| ClusterVersion::of_record(&record.version) >= ClusterVersion::OLDEST)
+    }
+
+    /// The version that each live machine runs.
+    pub fn versions(&self) -> impl Iterator<Item = (MachineId, ClusterVersion)> {
+        self.machines()
+            .iter()
+            .filter_map(|(id, record)| Some((*id, ClusterVersion::of_record(&record.as_ref()?.version))))
     }
 
     /// The `[X-Fleet]` section of a unit, if it is readable.

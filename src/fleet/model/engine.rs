@@ -9,6 +9,9 @@
 //! machine is given nothing new either, and loses the units that it returns.
 //!
 //! Loss is suspected, then confirmed: see [`Policy`].
+//!
+//! A drain starts the new instance before it stops the old one. A unit can opt out with `Conflicts=` on its own
+//! name.
 
 pub(crate) mod incremental;
 mod pass;

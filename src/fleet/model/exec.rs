@@ -3,6 +3,9 @@
 //! Both bodies of `POST /units/NAME/exec` are streams of frames: a type byte, a 32-bit big-endian length
 //! and the payload. fleetd connects them to [`SOCKET`], after a [`Frame::Unit`] of its own. The session
 //! ends when the request body does.
+//!
+//! The session is one HTTP request, so connection limits and revocation apply to it. A socket-activated unit
+//! enters the container, which fleetd's sandbox forbids.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +37,7 @@ pub struct Start {
     pub terminal: Option<[u16; 2]>,
 }
 
-/// A session that earlier releases lack. They refuse its frame, whereas they would ignore a new field of [`Start`].
+/// The kind of a session in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Session {

@@ -4,8 +4,6 @@
 //! ID, or for a pulled image the manifest that a version has pinned. Layers are uncompressed, because that is the
 //! form that the configuration names, and the only one that podman can reproduce.
 
-pub mod job;
-
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
@@ -85,7 +83,7 @@ pub fn repository(name: &str) -> String {
     if name.is_empty() { "image".to_owned() } else { format!("{name:.100}").trim_end_matches('-').to_owned() }
 }
 
-/// The reference of an image of the cluster. To an earlier release, it is an image that was built on the machine.
+/// The reference of an image of the cluster.
 pub fn reference(name: &str, id: &Digest) -> String {
     format!("{PREFIX}{}:{id}", repository(name))
 }

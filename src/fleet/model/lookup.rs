@@ -1,4 +1,7 @@
 //! Queries about a few units: the keys that they need, and the API's batch messages.
+//!
+//! The engine publishes what a unit's own keys do not tell: why it waits, and its machine while that reports no
+//! state. These records have the engine's lease, so they end with it.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,8 @@
 //!
 //! After a power failure, the leases of machines that boot slowly expire just after the others have
 //! rebooted. Machines that disappear at such a moment get the boot grace period.
+//!
+//! Machines report their own unplanned reboots, so the engine recognizes a power failure without a trusted clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

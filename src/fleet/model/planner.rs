@@ -2,6 +2,8 @@
 //!
 //! It makes the same decisions as [`crate::engine::plan`] and [`crate::service::plan::plan`], which examine
 //! everything. A property test compares them.
+//!
+//! A rule that reads a new input must also be invalidated by it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;

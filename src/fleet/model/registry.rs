@@ -23,10 +23,12 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use proa_base::ids::MachineId;
+use proa_base::{cluster_version::ClusterVersion, ids::MachineId};
 use serde::{Deserialize, Serialize};
 
-use crate::service::{is_default, records::CatalogKey, spec::Resources};
+use crate::service::is_default;
+use crate::service::records::CatalogKey;
+use crate::service::spec::Resources;
 use crate::suspicion::Votes;
 use crate::unit_file::{BadUnitHash, UnitHash};
 use crate::unit_name::{BadUnitName, UnitName};
@@ -165,16 +167,16 @@ pub struct MachineRecord {
     /// Made at random for each boot: what a copy of the machine's disk does not have.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub boot: String,
-    /// Present while the machine cannot run units. Engines of earlier releases ignore it.
+    /// Present while the machine cannot run units.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub degraded: Option<Degradation>,
-    /// Absent in earlier releases, which support neither services nor secrets nor locks.
+    /// The properties that replicas are placed by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<Host>,
-    /// Present for a while after an unplanned reboot. Earlier releases ignore it.
+    /// Present for a while after an unplanned reboot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
-    /// The machines that it cannot reach. Earlier releases ignore it.
+    /// The machines that it cannot reach.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unreachable: Votes,
 }
@@ -210,7 +212,7 @@ pub struct Host {
     pub name: String,
     /// The total CPU and memory.
     pub capacity: Resources,
-    /// Whether its release reports its disks and takes part in volume operations.
+    /// Always true. An engine of version 0.2 ignores the disks of a machine without it.
     #[serde(skip_serializing_if = "is_default")]
     pub volumes: bool,
 }
@@ -227,6 +229,11 @@ pub struct Degradation {
 }
 
 impl MachineRecord {
+    /// Whether its release can share a cluster with this one.
+    pub fn is_supported(&self) -> bool {
+        ClusterVersion::of_record(&self.version) >= ClusterVersion::OLDEST
+    }
+
     /// Whether `other`, which has the same id and lives, is another machine than this one.
     ///
     /// One whose fleetd was started anew has the boot of before, one that has restarted its address.
@@ -284,7 +291,7 @@ pub struct StateRecord {
     /// Why the agent cannot bring the unit to what is wanted, in words for whoever waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Absent in earlier releases.
+    /// The rest of the state.
     #[serde(default, skip_serializing_if = "is_default")]
     pub detail: Detail,
 }
@@ -321,13 +328,13 @@ pub struct LeaderRecord {
     /// Its version.
     #[serde(default)]
     pub version: String,
-    /// Whether it plans services and honors pins. If not, an engine that does replaces it.
+    /// Always true. An engine of version 0.2 replaces a leader that lacks any of these three.
     #[serde(default)]
     pub services: bool,
-    /// Whether it publishes [`PendingRecord`]s.
+    /// Always true.
     #[serde(default)]
     pub pending: bool,
-    /// Whether it plans stateful services.
+    /// Always true.
     #[serde(default)]
     pub stateful: bool,
 }
@@ -417,19 +424,9 @@ pub fn schedule_prefix(machine: MachineId) -> String {
     format!("{PREFIX}schedule/{machine}/")
 }
 
-/// What every unit is found under.
-pub fn units_prefix() -> String {
-    format!("{PREFIX}units/")
-}
-
 /// What every machine that is alive is found under.
 pub fn machines_prefix() -> String {
     format!("{PREFIX}machines/")
-}
-
-/// What the cordons of all machines are found under.
-pub fn cordons_prefix() -> String {
-    format!("{PREFIX}cordons/")
 }
 
 /// What the states of one unit are found under.

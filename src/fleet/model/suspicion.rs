@@ -3,6 +3,8 @@
 //! netd lists the monitored machines that fail its probes. fleetd checks each outside the tunnel, and names the
 //! silent ones in its own record. A machine counts as unreachable while a majority of its monitors, and at least
 //! two, name it. No step depends on the store's latency, and a fault between two machines gives each only one vote.
+//!
+//! Votes expire with the voter's record. They never shorten a lease, on which volumes and locks rely.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

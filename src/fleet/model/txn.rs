@@ -2,6 +2,9 @@
 //!
 //! The caller translates [`Guard`]s to compares and [`Op`]s to puts and deletes,
 //! and does nothing when a guard fails: it reads again and plans again.
+//!
+//! Each launch of a unit has a unique number, so a machine can distinguish a recreated unit from the instance
+//! that it is still stopping.
 
 use proa_base::ids::MachineId;
 use serde::Serialize;
@@ -281,5 +284,12 @@ pub fn depose(term: Revision) -> Txn {
     Txn {
         guards: vec![Guard::CreateRevision(Key::Leader.to_string(), term)],
         ops: vec![delete(&Key::Leader)],
+    }
+}
+
+impl Guard {
+    /// The guard that a key is as it was read.
+    pub fn unchanged(key: &str, entry: Option<&crate::registry::Entry>) -> Self {
+        entry.map_or(Self::Missing(key.into()), |entry| Self::ModRevision(key.into(), entry.mod_revision))
     }
 }

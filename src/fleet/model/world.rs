@@ -169,7 +169,7 @@ impl<'a> World<'a> {
             return Some(Obstacle::Pinned(pin));
         }
         let is_older_release =
-            || self.cluster.machines()[&machine].as_ref().is_some_and(|it| it.host.is_none());
+            || self.cluster.machines()[&machine].as_ref().is_some_and(|it| !it.is_supported());
         if (asks.lock.is_some() || !asks.secrets.is_empty()) && is_older_release() {
             return Some(Obstacle::Unsupported);
         }

@@ -8,10 +8,9 @@ use std::{
 
 use proa_base::settings::{Program, setting};
 use proa_fleet_model::service::route_policy::Cidr;
-use proa_net::web::Target;
+use proa_network_client::Error;
 use proa_network_model::{proxy::Upstream, range::Range, ruleset::policy};
-
-use crate::Error;
+use proa_transport::web::Target;
 
 /// Below the stop timeout of `netd-withdraw.service`.
 const MAX_SHUTDOWN_DELAY: Duration = Duration::from_secs(300);
@@ -139,7 +138,7 @@ pub struct Config {
     /// The source of certificates.
     pub acme: Acme,
     /// fleetd's settings.
-    pub fleet: proa_fleet_daemon::config::Config,
+    pub fleet: proa_fleet_registry::config::Config,
 }
 
 impl Config {
@@ -169,13 +168,13 @@ impl Config {
                     .filter(|path| !path.is_empty())
                     .map(PathBuf::from),
             },
-            fleet: proa_fleet_daemon::config::Config::load(&[]).map_err(Box::new)?,
+            fleet: proa_fleet_registry::config::Config::load(&[]).map_err(Box::new)?,
         })
     }
 
     /// Fails if the machine has got its first cluster key or a new ID, which need a new store connection.
     pub(crate) fn check_current(&self) -> Result<(), Error> {
-        match proa_fleet_daemon::config::Config::load(&[]) {
+        match proa_fleet_registry::config::Config::load(&[]) {
             Ok(new)
                 if new.machine_id != self.fleet.machine_id
                     || new.pass.is_some() != self.fleet.pass.is_some() =>

@@ -2,6 +2,7 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, time::Duration};
 
+use proa_network_client::{CONTROL_SOCKET, tolerate};
 use proa_network_model::protocol::{Request, Response};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -9,8 +10,6 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
-
-use crate::{CONTROL_SOCKET, tolerate};
 
 /// Below the store's request limit. It holds about 10,000 published ports.
 const MAX_REQUEST_BYTES: u64 = 600_000;

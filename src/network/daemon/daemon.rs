@@ -9,41 +9,33 @@ use std::{
 
 use proa_base::{file, notify};
 use proa_fleet_model::suspicion::{self, Suspects};
-use proa_network_model::{
-    VXLAN_INTERFACE, WIREGUARD_INTERFACE,
-    floating::{Election, Role, Round, candidates, eligible},
-    liveness::PROBE_INTERVAL,
-    mesh,
-    protocol::{Interface, Request, Response},
-    publish::Desired,
-    readiness,
-    rotation::Rotation,
-    state::{State, Tunnel},
-    zone::Zone,
-};
+use proa_network_client::netlink::route::Routing;
+use proa_network_client::{Context, Error, STATE_FILE, namespace, ports, status};
+use proa_network_model::floating::{Election, Role, Round, candidates, eligible};
+use proa_network_model::liveness::PROBE_INTERVAL;
+use proa_network_model::protocol::{Interface, Request, Response};
+use proa_network_model::publish::Desired;
+use proa_network_model::rotation::Rotation;
+use proa_network_model::state::{State, Tunnel};
+use proa_network_model::zone::Zone;
+use proa_network_model::{VXLAN_INTERFACE, WIREGUARD_INTERFACE, mesh, readiness};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{MissedTickBehavior, interval, timeout},
 };
 
-use crate::{
-    Context, Error, STATE_FILE, ZONE_FILE,
-    config::Config,
-    control::{self, Call},
-    firewall::Firewall,
-    floating::{self, ArpSocket},
-    handover::Handover,
-    health::Monitor,
-    identity::Identity,
-    ingress::Ingress,
-    namespace,
-    netlink::route::Routing,
-    offline,
-    peers::Peers,
-    ports, range, status,
-    store::Store,
-    tunnels::{Tunnels, check_overlap},
-};
+use crate::config::Config;
+use crate::control::{self, Call};
+use crate::firewall::Firewall;
+use crate::floating::{self, ArpSocket};
+use crate::handover::Handover;
+use crate::health::Monitor;
+use crate::identity::Identity;
+use crate::ingress::Ingress;
+use crate::peers::Peers;
+use crate::store::Store;
+use crate::tunnels::{Tunnels, check_overlap};
+use crate::{ZONE_FILE, offline, range};
 
 /// The longest wait for other machines. It covers a restart of their netd.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);

@@ -14,10 +14,9 @@ use std::{
 
 use futures_util::future::select_ok;
 use proa_base::{dns::ResolvConf, notify};
-use proa_network_model::{
-    dns::{Code, MAX_MESSAGE_BYTES, MAX_UDP_BYTES, Query},
-    zone::{Resolution, Zone},
-};
+use proa_network_client::{Context, Error};
+use proa_network_model::dns::{Code, MAX_MESSAGE_BYTES, MAX_UDP_BYTES, Query};
+use proa_network_model::zone::{Resolution, Zone};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -25,7 +24,7 @@ use tokio::{
     time::{interval, sleep, timeout},
 };
 
-use crate::{Context, Error, ZONE_FILE};
+use crate::ZONE_FILE;
 
 /// Forwarded queries and TCP connections of one replica. Local names over UDP do not count.
 const MAX_TASKS_PER_CLIENT: usize = 1024;
@@ -202,7 +201,7 @@ async fn forward(message: &[u8], mut servers: Vec<IpAddr>, transport: Transport)
 async fn exchange(message: &[u8], server: IpAddr, transport: Transport) -> io::Result<Vec<u8>> {
     match transport {
         Transport::Tcp => {
-            let mut stream = proa_net::host::connect(&server.to_string(), 53).await?;
+            let mut stream = proa_transport::host::connect(&server.to_string(), 53).await?;
             write_frame(&mut stream, message).await?;
             read_frame(&mut stream).await
         }

@@ -2,14 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use proa_network_model::{
-    FLANNEL_INTERFACE,
-    protocol::{Interface, Request, Response},
-    range::Subnet,
-};
+use proa_network_client::{Context, Error, client, status};
+use proa_network_model::protocol::{Interface, Request, Response};
+use proa_network_model::{FLANNEL_INTERFACE, range::Subnet};
 use serde_json::json;
-
-use crate::{Context, Error, client, status};
 
 /// A new cluster may wait this long for its other machines.
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -7,17 +7,11 @@ use std::{
     net::Ipv4Addr,
 };
 
-use proa_network_model::{
-    fitness::Fitness,
-    floating::{Arp, Mac, Role, Round},
-    range::interface_of,
-};
+use proa_network_client::netlink::route::{Entry, Routing};
+use proa_network_client::sysctl;
+use proa_network_model::floating::{Arp, Mac, Role, Round};
+use proa_network_model::{fitness::Fitness, range::interface_of};
 use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
-
-use crate::{
-    netlink::route::{Entry, Routing},
-    sysctl,
-};
 
 /// The most packets read in one round.
 const MAX_PACKETS: usize = 16_384;

@@ -2,14 +2,11 @@
 
 use std::io;
 
-use proa_network_model::{
-    floating::Role,
-    handover::{Connections, is_open},
-    rotation::Flow,
-    state::State,
-};
+use proa_network_client::netlink::netfilter::Netfilter;
+use proa_network_model::handover::{Connections, is_open};
+use proa_network_model::{floating::Role, rotation::Flow, state::State};
 
-use crate::{firewall::challenge_clients, netlink::netfilter::Netfilter, watchdog};
+use crate::{firewall::challenge_clients, watchdog};
 
 /// The connections to the floating IP.
 pub struct Handover {

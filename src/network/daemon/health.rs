@@ -3,22 +3,16 @@
 use std::{io, path::Path};
 
 use proa_base::{file, machine::uptime_s};
-use proa_network_model::{
-    fitness::{self, Fitness, Report},
-    health_check,
-    state::State,
-    watchdog::{Probe, Repair, Watchdog},
-};
+use proa_network_client::{HEALTH_FILE, STOPPING_FILE, status};
+use proa_network_model::fitness::{self, Fitness, Report};
+use proa_network_model::watchdog::{Probe, Repair, Watchdog};
+use proa_network_model::{health_check, state::State};
 use tokio::sync::watch;
 
-use crate::{
-    HEALTH_FILE, STOPPING_FILE,
-    config::Config,
-    health_server::{self, Input},
-    ingress::{self, Ingress},
-    status,
-    watchdog::{self, DNS, DnsProbe, PROXY, ProxyProbe},
-};
+use crate::config::Config;
+use crate::health_server::{self, Input};
+use crate::ingress::{self, Ingress};
+use crate::watchdog::{self, DNS, DnsProbe, PROXY, ProxyProbe};
 
 /// The rounds after a boot until a dead tunnel is detected.
 const STARTUP_ROUNDS: u32 = 8;

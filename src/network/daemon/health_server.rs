@@ -7,14 +7,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use proa_net::{
-    Socket,
-    listener::{Limits, Listen, Server, Ticket},
-};
-use proa_network_model::{
-    fitness::Fitness,
-    health_check::{Comparison, MAX_MESSAGE_BYTES, REQUEST, parse_fitness, respond},
-};
+use proa_network_model::fitness::Fitness;
+use proa_network_model::health_check::{Comparison, MAX_MESSAGE_BYTES, REQUEST, parse_fitness, respond};
+use proa_transport::Socket;
+use proa_transport::listener::{Limits, Listen, Server, Ticket};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::watch,
@@ -88,7 +84,7 @@ async fn compare(port: u16, input: watch::Receiver<Input>, output: watch::Sender
 }
 
 async fn poll(address: SocketAddr) -> Option<Fitness> {
-    let mut stream = proa_net::host::connect(&address.ip().to_string(), address.port()).await.ok()?;
+    let mut stream = proa_transport::host::connect(&address.ip().to_string(), address.port()).await.ok()?;
     let mut response = String::new();
     stream.write_all(REQUEST.as_bytes()).await.ok()?;
     stream.take(MAX_MESSAGE_BYTES as u64).read_to_string(&mut response).await.ok()?;

@@ -7,19 +7,12 @@ use std::{collections::BTreeMap, fs, io};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use proa_key::Keys;
-use proa_network_model::{
-    WIREGUARD_INTERFACE,
-    range::{Range, Subnet},
-    records::Machine,
-    state::{State, Tunnel},
-};
+use proa_network_client::{Context, Error, netlink::route::Routing, netlink::wireguard::WireGuard};
+use proa_network_model::range::{Range, Subnet};
+use proa_network_model::state::{State, Tunnel};
+use proa_network_model::{WIREGUARD_INTERFACE, records::Machine};
 
-use crate::{
-    Context, Error,
-    config::Config,
-    floating::Lan,
-    netlink::{route::Routing, wireguard::WireGuard},
-};
+use crate::{config::Config, floating::Lan};
 
 /// This machine's record and cluster keys.
 #[derive(PartialEq)]

@@ -22,8 +22,7 @@ struct Saved {
     /// Without endpoints: their addresses may be reused at any time.
     #[serde(flatten)]
     cluster: Cluster,
-    /// The endpoints of stateful replicas, which keep their addresses. An earlier release would not start from a
-    /// file with endpoints in `cluster`.
+    /// The endpoints of stateful replicas, which keep their addresses.
     #[serde(default)]
     stateful: BTreeMap<String, Endpoints>,
 }

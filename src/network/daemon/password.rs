@@ -4,11 +4,11 @@
 //! computes a hash, and lack Apache's MD5, which most Compose files have.
 
 use std::io::{self, BufRead, Read, Write};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-
-use crate::{Context, Error};
+use proa_network_client::{Context, Error};
+use proa_system::command::{self, QUERY_TIMEOUT};
 
 /// A hash, and a password of 255 bytes in hexadecimal. OpenSSL would truncate a longer one.
 const MAX_LINE_BYTES: u64 = 600;
@@ -48,11 +48,7 @@ fn matches(hash: &str, password: &[u8]) -> io::Result<bool> {
 }
 
 fn openssl(arguments: &[&str], input: &[u8]) -> io::Result<Vec<u8>> {
-    let mut child =
-        Command::new("openssl").args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    child.stdin.take().expect("the input is piped").write_all(input)?;
-    let output = child.wait_with_output()?;
-    if output.status.success() { Ok(output.stdout) } else { Err(io::Error::other(output.status.to_string())) }
+    command::pipe(Command::new("openssl").args(arguments), input, QUERY_TIMEOUT)
 }
 
 #[cfg(test)]

@@ -5,14 +5,12 @@ use std::time::Duration;
 use proa_base::notify;
 use proa_etcd_api::etcdserverpb::RangeRequest;
 use proa_etcd_client::{Client, prefix_range};
-use proa_network_model::{
-    range::{INVENTORY_PREFIX, Range, Registration},
-    records::{Machine, PREFIX},
-};
-use serde::de::DeserializeOwned;
+use proa_network_client::Error;
+use proa_network_model::range::{DEFAULT, Range};
+use proa_network_model::records::{Machine, PREFIX};
 use tokio::time::{sleep, timeout};
 
-use crate::{Error, config::Config, daemon::report, offline, store};
+use crate::{config::Config, daemon::report, offline, store};
 
 /// The longest that an unavailable store delays a machine that has saved the range.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,17 +41,12 @@ pub async fn discover(config: &Config) -> Result<Range, Error> {
     }
 }
 
+/// The records of 4,080 machines take about a megabyte.
 async fn read(client: &Client, id: &str) -> Result<Range, String> {
-    match Range::in_use(id, &records::<Machine>(client, &format!("{PREFIX}subnets/")).await?) {
-        Some(range) => Ok(range),
-        None => Ok(Range::initial(&records::<Registration>(client, INVENTORY_PREFIX).await?)),
-    }
-}
-
-/// The valid records under a prefix. Those of 4,080 machines take about a megabyte.
-async fn records<T: DeserializeOwned>(client: &Client, prefix: &str) -> Result<Vec<T>, String> {
-    let (key, range_end) = prefix_range(prefix.as_bytes());
+    let (key, range_end) = prefix_range(format!("{PREFIX}subnets/").as_bytes());
     let request = RangeRequest { key, range_end, ..Default::default() };
-    let response = client.range(request).await.map_err(|error| error.to_string())?;
-    Ok(response.kvs.iter().filter_map(|record| serde_json::from_slice(&record.value).ok()).collect())
+    let records = client.range(request).await.map_err(|error| error.to_string())?.kvs;
+    let machines =
+        Vec::from_iter(records.iter().filter_map(|it| serde_json::from_slice::<Machine>(&it.value).ok()));
+    Ok(Range::in_use(id, &machines).unwrap_or(DEFAULT))
 }

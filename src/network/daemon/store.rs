@@ -3,28 +3,19 @@
 use std::{convert::Infallible, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream};
-use proa_etcd_api::{
-    etcdserverpb::{
-        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-        compare::{CompareResult, CompareTarget, TargetUnion},
-        request_op::Request,
-    },
-    mvccpb::event::EventType,
-};
-use proa_etcd_client::{Client, Timeouts, Watch, WatchItem, prefix_range};
-use proa_network_model::{
-    publish::{self, Desired, Expiry, Transaction},
-    range::Subnet,
-    records::{Cluster, PREFIX},
-};
+use proa_etcd_api::mvccpb::{KeyValue, event::EventType};
+use proa_etcd_client::{Client, Delivery, Watch, WatchItem, prefix_range, txn};
+use proa_network_client::Error;
+use proa_network_model::publish::{self, Desired, Expiry, Transaction};
+use proa_network_model::range::Subnet;
+use proa_network_model::records::{Cluster, PREFIX};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
-use crate::{Error, config::Config};
+use crate::config::Config;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// Small, because a service's record includes its history.
@@ -56,13 +47,8 @@ struct Task {
 
 /// A client with fleetd's settings.
 pub fn connect(config: &Config) -> Result<Client, Error> {
-    let fleet = &config.fleet;
-    let timeouts = Timeouts { connect: CONNECT_TIMEOUT, request: fleet.request_timeout };
-    let client = match fleet.etcd_tls.clone() {
-        None => Client::with_timeouts(&fleet.etcd_servers, timeouts),
-        Some(files) => Client::with_tls(&fleet.etcd_servers, timeouts, files),
-    };
-    Ok(client.map_err(|error| Error::Refused(error.to_string()))?.falling_back())
+    let registry = proa_fleet_registry::store::Store::of(&config.fleet);
+    Ok(registry.map_err(|error| Error::Refused(error.to_string()))?.client())
 }
 
 impl Store {
@@ -124,34 +110,20 @@ impl Task {
 
     /// Reads a prefix in pages of `limit` records. Returns the watch that continues it, and the revision that was read.
     async fn load(&self, prefix: &str, limit: i64, cluster: &mut Cluster) -> Result<(Watch, i64), Failure> {
+        let take = |page: Vec<KeyValue>| {
+            page.iter().for_each(|record| {
+                self.update(cluster, &record.key, Some(&record.value), record.mod_revision)
+            });
+            Ok::<_, Failure>(())
+        };
+        let revision = self.client.scan(txn::under(prefix), limit, take).await?;
         let (start, end) = prefix_range(prefix.as_bytes());
-        let (key, range_end) = (start.clone(), end.clone());
-        let mut request = RangeRequest { key, range_end, limit, ..Default::default() };
-        loop {
-            let page = self.client.range(request.clone()).await?;
-            if request.revision == 0 {
-                request.revision = page.header.map_or(0, |header| header.revision);
-            }
-            for record in &page.kvs {
-                self.update(cluster, &record.key, Some(&record.value), record.mod_revision);
-                request.key = [&record.key[..], b"\0"].concat().into();
-            }
-            if !page.more {
-                return Ok((self.client.watch(start, end, request.revision + 1), request.revision));
-            }
-        }
+        Ok((self.client.watch(start, end, revision + 1), revision))
     }
 
     fn record(&self, item: Option<WatchItem>, cluster: &mut Cluster) -> Result<(), Failure> {
-        let events = match item {
-            Some(WatchItem::Events { events, .. }) => events,
-            Some(WatchItem::Begun { .. } | WatchItem::Progress { .. }) => return Ok(()),
-            Some(WatchItem::Refused(error)) => return Err(error.into()),
-            Some(WatchItem::Compacted { .. }) | None => return Err("the watch has missed events".into()),
-        };
-        for event in events {
-            let Some(record) = &event.kv else { continue };
-            let value = (event.r#type() == EventType::Put).then_some(&record.value[..]);
+        for (kind, record) in Delivery::of(item)?.changes {
+            let value = (kind == EventType::Put).then_some(&record.value[..]);
             self.update(cluster, &record.key, value, record.mod_revision);
         }
         Ok(())
@@ -178,9 +150,7 @@ impl Task {
         cluster: &mut Cluster,
     ) -> Result<(), Failure> {
         let has_put = transaction.writes.iter().any(|(_, value)| value.is_some());
-        let response = self.client.txn(self.encode(transaction, cluster)).await?;
-        let written =
-            response.header.filter(|_| response.succeeded && has_put).map_or(0, |header| header.revision);
+        let written = self.commit(transaction, cluster).await?.filter(|_| has_put).unwrap_or(0);
         loop {
             let item =
                 timeout(self.request_timeout, changes.next()).await.map_err(|_| "the watch has stalled")?;
@@ -193,7 +163,7 @@ impl Task {
 
     /// Detects a store that was restored from a snapshot, and deletes expired records.
     async fn maintain(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let response = self.client.range(RangeRequest { key: PREFIX.into(), ..Default::default() }).await?;
+        let response = self.client.range(txn::one(PREFIX)).await?;
         if response.header.is_some_and(|header| header.revision < cluster.revision) {
             return Err("the store's revision has decreased".into());
         }
@@ -201,41 +171,23 @@ impl Task {
         for (subnet, expiry) in expired {
             let transaction = publish::plan_expiry(subnet, expiry, cluster);
             if !transaction.writes.is_empty() {
-                self.client.txn(self.encode(transaction, cluster)).await?;
+                self.commit(transaction, cluster).await?;
             }
         }
         Ok(())
     }
 
-    fn encode(&self, transaction: Transaction, cluster: &Cluster) -> TxnRequest {
-        let written_before = |(key, range_end), revision| Compare {
-            result: CompareResult::Less.into(),
-            target: CompareTarget::Mod.into(),
-            key,
-            range_end,
-            target_union: Some(TargetUnion::ModRevision(revision)),
-        };
-        let unchanged = transaction.unchanged.iter().map(|prefix| {
-            written_before(prefix_range(format!("{PREFIX}{prefix}").as_bytes()), cluster.revision + 1)
-        });
-        let unregistered = transaction
-            .unregistered
+    async fn commit(&self, transaction: Transaction, cluster: &Cluster) -> Result<Option<i64>, Failure> {
+        let Transaction { unchanged, unregistered, writes } = transaction;
+        let unchanged = unchanged
             .iter()
-            .map(|key| written_before((format!("{}{key}", self.fleet_prefix).into(), Default::default()), 1));
-        let success = transaction.writes.into_iter().map(|(key, value)| {
-            let key = format!("{PREFIX}{key}").into();
-            let request = match value {
-                Some(value) => {
-                    Request::RequestPut(PutRequest { key, value: value.into(), ..Default::default() })
-                }
-                None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-            };
-            RequestOp { request: Some(request) }
+            .map(|prefix| txn::unwritten_after(format!("{PREFIX}{prefix}"), cluster.revision));
+        let unregistered = unregistered.iter().map(|key| txn::missing(format!("{}{key}", self.fleet_prefix)));
+        let writes = writes.into_iter().map(|(key, value)| match value {
+            Some(value) => txn::put(format!("{PREFIX}{key}"), value, 0),
+            None => txn::delete(format!("{PREFIX}{key}")),
         });
-        TxnRequest {
-            compare: unchanged.chain(unregistered).collect(),
-            success: success.collect(),
-            failure: Vec::new(),
-        }
+        let (guards, writes) = (unchanged.chain(unregistered).collect(), writes.collect());
+        Ok(self.client.commit(guards, writes).await?)
     }
 }

@@ -6,20 +6,12 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use proa_network_model::{
-    VXLAN_INTERFACE, VXLAN_PORT, WIREGUARD_INTERFACE,
-    range::{Range, Subnet},
-    state::{State, Tunnel},
-};
-
-use crate::{
-    Context, Error,
-    netlink::{
-        route::{Entry, Routing},
-        wireguard::{PublicKey, WireGuard},
-    },
-    prepare_interface, sysctl,
-};
+use proa_network_client::netlink::route::{Entry, Routing};
+use proa_network_client::netlink::wireguard::{PublicKey, WireGuard};
+use proa_network_client::{Context, Error, prepare_interface, sysctl};
+use proa_network_model::range::{Range, Subnet};
+use proa_network_model::state::{State, Tunnel};
+use proa_network_model::{VXLAN_INTERFACE, VXLAN_PORT, WIREGUARD_INTERFACE};
 
 /// IPv4, UDP, VXLAN and Ethernet headers.
 const VXLAN_OVERHEAD: u32 = 50;

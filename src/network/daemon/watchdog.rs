@@ -7,13 +7,10 @@ use std::{
     time::Duration,
 };
 
-use proa_network_model::{
-    DNS_PORT,
-    watchdog::{Probe, Repair},
-};
+use proa_network_client::PROXY_SOCKET;
+use proa_network_model::DNS_PORT;
+use proa_network_model::watchdog::{Probe, Repair};
 use socket2::{Domain, SockAddr, Socket, Type};
-
-use crate::ingress::ADMIN_SOCKET;
 
 pub const PROXY: &str = "netd-proxy";
 pub const DNS: &str = "netd-dns";
@@ -36,7 +33,7 @@ impl ProxyProbe {
 
     fn send() -> io::Result<Socket> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
-        socket.connect(&SockAddr::unix(ADMIN_SOCKET)?)?;
+        socket.connect(&SockAddr::unix(PROXY_SOCKET)?)?;
         socket.send_with_flags(b"show version\n", libc::MSG_NOSIGNAL)?;
         Ok(socket)
     }
@@ -97,7 +94,7 @@ pub fn repair(unit: &'static str, repair: Repair) {
 pub fn systemctl(unit: &'static str, commands: &'static [&'static str]) {
     tokio::task::spawn_blocking(move || {
         for command in commands {
-            let result = crate::systemctl(command.split(' ').chain([unit]));
+            let result = proa_system::systemd::systemctl(&Vec::from_iter(command.split(' ').chain([unit])));
             tracing::debug!("systemctl {command} {unit}: {result:?}");
         }
     });

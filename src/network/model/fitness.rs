@@ -1,4 +1,8 @@
 //! A machine's ability to serve traffic, and its comparison with other machines.
+//!
+//! A machine gives up traffic only to a fitter one, so a shared fault moves nothing. The comparison must work
+//! without the tunnels: ARP probes carry the fitness for the floating IP, and health checks poll each other for
+//! load balancers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

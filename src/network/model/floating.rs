@@ -5,6 +5,8 @@
 //! The holder probes too: a response means that a partition has healed and one of two holders must yield.
 //! Each probe carries its sender's [`Fitness`]. The holder yields only to a fitter machine, and a standby only
 //! waits longer for one, so a fault that all machines share never leaves the address without a holder.
+//!
+//! During a handover, the new holder relays the packets of older connections to the previous one.
 
 use std::net::Ipv4Addr;
 
@@ -67,7 +69,7 @@ pub struct Floating {
 /// A previous holder's repeated message that it is leaving. The newest one sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Notice {
-    /// The rounds since it began to leave. Earlier releases always send 0.
+    /// The rounds since it began to leave.
     pub age_rounds: u32,
     /// The sender.
     pub sender: Subnet,

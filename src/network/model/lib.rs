@@ -6,6 +6,9 @@
 //! liveness, floating --------'     |-> proxy -> HAProxy
 //!                                  '-> publish -> store
 //! ```
+//!
+//! No record has a lease, a peer's kernel responds to the probes, and DNS is a separate process. Traffic
+//! therefore does not depend on netd or the store.
 
 pub mod addresses;
 pub mod confirmation;

@@ -53,14 +53,9 @@ pub enum Topology {
 }
 
 impl Topology {
-    /// Sparse if the cluster is large and all its reachable machines support that.
+    /// Sparse if the cluster is large.
     pub fn of(state: &State) -> Self {
-        let is_supported = |subnet| state.cluster.subnets.get(&subnet).is_some_and(|it| it.supports_sparse);
-        if state.peers.len() > FULL_MESH_PEERS && state.reachable().all(is_supported) {
-            Self::Sparse
-        } else {
-            Self::FullMesh
-        }
+        if state.peers.len() > FULL_MESH_PEERS { Self::Sparse } else { Self::FullMesh }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The UDP messages between machines inside the tunnel.
 //!
-//! A message is a type byte, a big-endian number and a body. Earlier releases ignore the bodies and the types that
-//! they do not know.
+//! A message is a type byte, a big-endian number and a body. Unknown types are ignored.
 
 use std::net::Ipv4Addr;
 

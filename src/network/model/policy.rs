@@ -2,6 +2,9 @@
 //!
 //! Each key starts with the ID of the route and its options, and HAProxy finds the longest key that is a prefix of
 //! its query. Users' text is in hexadecimal or base64, so it has no syntax.
+//!
+//! A missing entry admits nobody. Lua sets the headers and reads the cookie, because HAProxy's rules take only
+//! constant names. A socket-activated process computes password hashes, and HAProxy caches the result.
 
 use std::net::IpAddr;
 

@@ -2,6 +2,9 @@
 //!
 //! HAProxy never reloads: its configuration is constant, and routes are entries of a map. An entry leads to a
 //! port of the service address, from which the kernel balances connections like any others.
+//!
+//! After a reload, old processes would keep their connections and send requests to replicas that are gone.
+//! Certificates use the runtime API.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,6 +3,8 @@
 //! The range consists of /24 blocks. The first 16 hold the DNS address and the service addresses. Each
 //! further block is one machine's subnet: .1 is its gateway, .2 to .190 are replicas, .191 is its WireGuard
 //! address, and the last /26 is the bridge of `flanneld.service`.
+//!
+//! A machine without a configured range takes the one in the other machines' records.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops, str::FromStr};
 
@@ -18,21 +20,9 @@ pub const REPLICA_HOSTS: ops::Range<u32> = 2..191;
 /// The bit that identifies a [`Subnet::mark`].
 pub const MARK_BIT: u32 = 1 << 30;
 /// The range of a new cluster. It avoids the defaults of common VPNs, clouds and container tools.
-const DEFAULT: Range = Range(Ipv4Net::new_assert(Ipv4Addr::new(10, 56, 0, 0), 14));
-/// The range that earlier releases use unless `network.range` is set.
-const EARLIER_DEFAULT: Range = Range(Ipv4Net::new_assert(Ipv4Addr::new(10, 212, 0, 0), 14));
-/// FortiGate's default pool for VPN clients, which is inside [`EARLIER_DEFAULT`].
+pub const DEFAULT: Range = Range(Ipv4Net::new_assert(Ipv4Addr::new(10, 56, 0, 0), 14));
+/// FortiGate's default pool for VPN clients. It is inside `10.212.0.0/14`, which clusters of version 0.1 keep.
 const VPN_POOL: Subnet = Subnet(Ipv4Addr::new(10, 212, 134, 0));
-/// The prefix of proad's list of machines, which includes those that are down.
-pub const INVENTORY_PREFIX: &str = "/proa/machines/";
-
-/// The part of a record under [`INVENTORY_PREFIX`] that netd reads.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub struct Registration {
-    /// False if the machine runs an earlier release, or joined with one and so may roll back to it.
-    #[serde(default)]
-    pub discovers_range: bool,
-}
 
 /// The addresses of the service network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,11 +54,6 @@ impl Range {
             *votes.entry(machine.range).or_default() += usize::from(machine.id != id);
         }
         votes.into_iter().max_by_key(|(_, count)| *count).map(|(range, _)| range)
-    }
-
-    /// The range of a cluster in which no machine has a subnet yet.
-    pub fn initial(machines: &[Registration]) -> Self {
-        if machines.iter().all(|machine| machine.discovers_range) { DEFAULT } else { EARLIER_DEFAULT }
     }
 
     /// The whole range.

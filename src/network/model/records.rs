@@ -46,7 +46,7 @@ pub struct Machine {
     /// The published ports that it does not forward, because one of its programs listens on them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports_in_use: BTreeSet<Listener>,
-    /// Whether its release supports [`crate::liveness::Topology::Sparse`].
+    /// Always true. Version 0.2 probes all machines if one lacks it.
     #[serde(default)]
     pub supports_sparse: bool,
 }

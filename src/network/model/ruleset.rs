@@ -3,6 +3,10 @@
 //!
 //! A connection is authorized by the machine on which it enters the service network, so traffic from the
 //! tunnel is trusted. Rules contain only numbers and hashes, never a user's text.
+//!
+//! VXLAN runs inside WireGuard, which alone would drop outside clients' source addresses. The sender's MAC
+//! address sets a conntrack mark that routes replies back through the same machine. Each entry machine has a
+//! conntrack zone on the replica's machine, so NAT resolves a client's equal source ports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

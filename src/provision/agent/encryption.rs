@@ -2,6 +2,8 @@
 //!
 //! `/var` is mounted by the time the user data is known. If it is unencrypted, the agent saves only the parameters and
 //! reboots. `/init` then replaces `/var`, and the first boot starts again.
+//!
+//! Until the user data has been read, `/var` keeps the image's size, so that zeroing it is quick.
 
 use std::path::Path;
 

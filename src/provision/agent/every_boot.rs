@@ -3,12 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use proa_boot::config_trial::Files;
-use proa_boot::provisioning::APPLIED;
+use proa_boot::{config_trial::Files, provisioning::APPLIED};
 use proa_network_model::ruleset::user_data;
+use proa_system::command;
 use serde::{Deserialize, Serialize};
 
-use crate::system::{self, About, read_text, say, wait_for};
+use crate::system::{self, About, read_text, say};
 use crate::{Result, firewall, network, plan, record::Record, settings::PROGRAM, source::vmware};
 
 /// It is in `/etc`, so that `proactl config` reboots the machine to apply a change.
@@ -63,12 +63,12 @@ fn protect(record: &Record, access: &str) -> Result {
 pub fn run_commands() -> Result {
     let mut failed = Vec::new();
     for (verb, unit) in system::load::<Tasks>(FILE)?.unwrap_or_default().commands {
-        let mut child = Command::new("systemctl").args(["--", &verb, &unit]).spawn().about("systemctl")?;
-        match wait_for(COMMAND_TIMEOUT, || child.try_wait().ok().flatten()) {
-            Some(status) if status.success() => {}
-            Some(_) => failed.push(format!("{verb} {unit}")),
-            // systemd keeps the job.
-            None => drop(child.kill().and_then(|()| child.wait())),
+        match command::output(Command::new("systemctl").args(["--", &verb, &unit]), COMMAND_TIMEOUT) {
+            // After a timeout, systemd keeps the job.
+            Err(error) if error.kind() != std::io::ErrorKind::TimedOut => {
+                failed.push(format!("{verb} {unit} ({error})"))
+            }
+            Ok(_) | Err(_) => {}
         }
     }
     if failed.is_empty() { Ok(()) } else { Err(format!("cannot {}", failed.join(", "))) }

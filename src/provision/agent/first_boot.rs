@@ -3,6 +3,9 @@
 //! Nothing is written until everything has been downloaded and checked. The configuration is then saved as a
 //! job, and the next boot repeats that after a power cut: each step is idempotent. The store and fleetd do not
 //! start while the marker exists, because unread user data may hold a cluster key.
+//!
+//! Only the agent runs at first, with the network and udev if it needs them. Every unit therefore sees the final
+//! configuration, without a reboot.
 
 use std::path::Path;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! The keys come from whatever could be read of the sources. They last only until the user data is applied,
 //! because the corrected file may have other ones.
+//!
+//! Only proad gets the cluster key, from `/run`, so a corrected file can still name another cluster.
 
 use std::path::Path;
 

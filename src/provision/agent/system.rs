@@ -5,12 +5,13 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use proa_base::cmdline::{self, Word};
 use proa_boot::console;
 use proa_config::redact::redact;
+use proa_system::command::{self, WORK_TIMEOUT};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::Result;
@@ -39,17 +40,8 @@ pub fn run(words: &[&str]) -> Result<String> {
 }
 
 pub fn run_with_input(words: &[&str], input: &str) -> Result<String> {
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().about(format!("cannot run {}", words[0]))?;
-    // The exit status explains a closed pipe.
-    let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
-    let output = child.wait_with_output().about(words[0])?;
-    if !output.status.success() {
-        let cause = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{} failed ({}): {:.500}", words.join(" "), output.status, cause.trim()));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let output = command::pipe(Command::new(words[0]).args(&words[1..]), input.as_bytes(), WORK_TIMEOUT);
+    Ok(String::from_utf8_lossy(&output.about(words.join(" "))?).into_owned())
 }
 
 pub fn systemctl(arguments: &[&str]) -> Result {

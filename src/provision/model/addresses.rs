@@ -1,4 +1,6 @@
 //! Chooses the values of the address variables. A private address is never replaced with a public one.
+//!
+//! The variables are replaced once, so a public address would stay in the configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -180,6 +180,8 @@ impl Updater {
             self.kept.aleph_version.clone_from(&self.record.version);
         }
         self.kept.name(&self.record.root_hash, &self.record.version);
+        let running = proa_base::cluster_version::ClusterVersion::current();
+        self.kept.cluster_versions.insert(self.record.root_hash.to_string(), running);
         self.show(&State::Idle);
         let (mut state, mut due) = self.start().await?;
         self.is_ready = true;
@@ -223,7 +225,7 @@ impl Updater {
                         let _ = answer.send(done.map_err(|error| proa_base::cli::chain(&error)));
                     }
                     Command::Rollback(answer) => {
-                        let done = self.roll_back();
+                        let done = self.roll_back().await;
                         let done = done.map(|target| state = State::NeedReboot(target));
                         let _ = answer.send(done.map_err(|error| proa_base::cli::chain(&error)));
                     }

@@ -9,10 +9,8 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     client::conn::http1,
 };
-use proa_net::{
-    tls::{ClientTls, TlsError, TlsFiles, is_untrusted},
-    web::{BadTarget, Line, Proxies, Target},
-};
+use proa_transport::tls::{ClientTls, TlsError, TlsFiles, is_untrusted};
+use proa_transport::web::{BadTarget, Line, Proxies, Target};
 use proa_update_model::payload::MAGIC;
 use tokio::time::{Instant, timeout};
 

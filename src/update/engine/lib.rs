@@ -1,5 +1,10 @@
 //! The updater: it asks for releases, writes and verifies the passive slot, finds
 //! out whether a boot is good, and coordinates reboots.
+//!
+//! It derives its state at startup from the slot flags and one small file. A slot is marked unbootable before it
+//! is overwritten, and becomes bootable only after its contents are read back and match the signed root hash.
+//!
+//! Updates are trusted by signature, not by TLS. Ed25519 signs the release metadata, and RSA signs the payload.
 
 mod boot;
 pub mod bus;

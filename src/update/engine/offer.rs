@@ -3,28 +3,22 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use proa_net::tls::{Pass, request_signature};
-use proa_update_model::{
-    boot_record::BootRecord,
-    error_code::ErrorCode,
-    hash::Sha256,
-    kept::Kept,
-    metadata::{self, KeySet, Machine, Refusal},
-    omaha::{
-        AppRequest, CheckAnswer, DOCUMENT_BYTES_MAX, Event, Os, Request, Response, Update, UpdateCheck,
-        bare_id,
-    },
-    payload::Expected,
-    rollout::membership::{CHALLENGE_HEADER, Challenge},
-    version::Version,
+use proa_transport::tls::{Pass, request_signature};
+use proa_update_model::boot_record::BootRecord;
+use proa_update_model::error_code::ErrorCode;
+use proa_update_model::hash::Sha256;
+use proa_update_model::kept::Kept;
+use proa_update_model::metadata::{self, KeySet, Machine, Refusal};
+use proa_update_model::omaha::{
+    AppRequest, CheckAnswer, DOCUMENT_BYTES_MAX, Event, Os, Request, Response, Update, UpdateCheck, bare_id,
 };
+use proa_update_model::payload::Expected;
+use proa_update_model::rollout::membership::{CHALLENGE_HEADER, Challenge};
+use proa_update_model::version::Version;
 
-use crate::{
-    error::{Error, file},
-    http::{Http, Url},
-    settings::Config,
-    state,
-};
+use crate::error::{Error, file};
+use crate::http::{Http, Url};
+use crate::{settings::Config, state};
 
 /// Requests of one exchange: one for a challenge, a signed one, and one more if that was stale.
 const REQUESTS_MAX: usize = 3;
@@ -48,6 +42,8 @@ pub struct Offer {
     pub is_difference: bool,
     /// Whether it can unlock an encrypted disk.
     pub unlocks_luks2: bool,
+    /// The version of Proa in it.
+    pub cluster_version: proa_base::cluster_version::ClusterVersion,
 }
 
 /// What the server said.
@@ -255,6 +251,7 @@ impl Asker<'_> {
             expected,
             is_difference: payload.from.is_some(),
             unlocks_luks2: release.unlocks_luks2,
+            cluster_version: release.cluster_version,
         })
     }
 

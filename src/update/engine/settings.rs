@@ -3,15 +3,11 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use proa_base::{
-    cmdline, duration,
-    settings::{BadSetting, Program, Settings, Source, checks, list, setting},
-};
+use proa_base::settings::{BadSetting, Program, Settings, Source, checks, list, setting};
+use proa_base::{cmdline, duration};
 use proa_etcd_client::{Client, Timeouts};
-use proa_net::{
-    tls::{Pass, TlsFiles},
-    web::Proxies,
-};
+use proa_transport::tls::{Pass, TlsFiles};
+use proa_transport::web::Proxies;
 use proa_update_model::reboot::window::Window;
 
 use crate::conf::conf_pairs;

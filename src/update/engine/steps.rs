@@ -133,6 +133,7 @@ impl Updater {
         self.keep()?;
         let offer = checked?;
         self.refuse_failed(&offer).await?;
+        self.keep_features(offer.cluster_version).await?;
         if !offer.unlocks_luks2
             && proa_update_disk::Slots::find(self.disk.clone())?.is_some_and(|it| it.is_encrypted())
         {

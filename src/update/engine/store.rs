@@ -4,15 +4,11 @@
 use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
-use proa_etcd_client::{
-    Client, Error, Timeouts,
-    api::etcdserverpb::{PutRequest, RangeRequest},
-};
-use proa_update_model::{
-    failure::Failure,
-    hash::Sha256,
-    reboot::lease::{Suspect, suspect_key},
-};
+use proa_base::cluster_version::{ClusterVersion, FEATURES_PREFIX};
+use proa_etcd_client::api::etcdserverpb::{PutRequest, RangeRequest};
+use proa_etcd_client::{Client, Error, Timeouts};
+use proa_update_model::reboot::lease::{Suspect, suspect_key};
+use proa_update_model::{failure::Failure, hash::Sha256};
 use serde::{Deserialize, Serialize};
 
 use crate::{daemon::now_unix_s, settings::Endpoints};
@@ -84,6 +80,21 @@ impl Store {
         Ok(suspect.filter(is_meant).map(|suspect| suspect.reason))
     }
 
+    /// The features in use, each with the version that it needs.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn features(&self) -> Result<Vec<(String, ClusterVersion)>, Error> {
+        let Some(client) = self.client()? else { return Ok(Vec::new()) };
+        let (key, range_end) = proa_etcd_client::prefix_range(FEATURES_PREFIX.as_bytes());
+        let pairs = client.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(pairs
+            .iter()
+            .map(|it| (text(&it.key[FEATURES_PREFIX.len()..]), ClusterVersion::of_record(&text(&it.value))))
+            .collect())
+    }
+
     /// Whether the store has a quorum: reads are linearizable.
     ///
     /// # Errors
@@ -123,7 +134,7 @@ impl Store {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use proa_net::tls::TlsFiles;
+    use proa_transport::tls::TlsFiles;
 
     #[test]
     fn a_missing_file_ends_requests_and_not_the_updater() {

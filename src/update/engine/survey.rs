@@ -1,5 +1,8 @@
 //! Reading what lies in a slot before it is written, to find the parts of the new
 //! system among it.
+//!
+//! The image stores the binary, systemd and the libraries uncompressed: they change often, and a changed
+//! compressed file travels whole in a delta. The rest is compressed to fit slots of 192 MiB.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 

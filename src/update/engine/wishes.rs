@@ -1,13 +1,12 @@
 //! What a person can ask of the updater beside an update: forgetting one, also that it
 //! failed, and going back.
 
+use proa_base::cluster_version::{ClusterVersion, Feature};
 use proa_update_model::{engine::Target, error_code::ErrorCode, failure::Failure, kept::Rollback};
 
-use crate::{
-    daemon::{Updater, now_unix_s},
-    error::{Error, file},
-    install::{self, Slot},
-};
+use crate::daemon::{Updater, now_unix_s};
+use crate::error::{Error, file};
+use crate::install::{self, Slot};
 
 impl Updater {
     /// Makes what was staged unbootable again, or lets what runs boot next again.
@@ -62,7 +61,7 @@ impl Updater {
     /// Lets the other slot boot next, if it has shown once that it is good. It has to
     /// show it again: meanwhile its blocks may have rotted. What runs is not
     /// installed again by itself.
-    pub(crate) fn roll_back(&mut self) -> Result<Target, Error> {
+    pub(crate) async fn roll_back(&mut self) -> Result<Target, Error> {
         let refuse = |text: &str| Error::Policy { code: ErrorCode::IgnoredPolicy, text: text.to_owned() };
         let (slots, running) = self.slots()?;
         let running = slots[running].number;
@@ -79,6 +78,8 @@ impl Updater {
             return Err(refuse("the other slot contains the same system as the running one"));
         }
         let version = self.kept.versions.get(&there.root_hash.to_string()).cloned().unwrap_or_default();
+        let cluster_version = self.kept.cluster_versions.get(&there.root_hash.to_string());
+        self.keep_features(cluster_version.copied().unwrap_or_default()).await?;
         let target = Target { version, root_hash: there.root_hash, size_bytes: 0 };
         let before = self.kept.clone();
         self.remember_failure("it was rolled back manually", false);
@@ -101,6 +102,18 @@ impl Updater {
         }
         tracing::info!("a manual rollback is waiting for a reboot");
         Ok(target)
+    }
+
+    /// Refuses a release that lacks a feature in use. Without the store it refuses nothing, because the store may be
+    /// the reason for going back.
+    pub(crate) async fn keep_features(&self, target: ClusterVersion) -> Result<(), Error> {
+        let in_use = self.store.features().await.unwrap_or_default();
+        let check =
+            |(name, needs): &(String, ClusterVersion)| Feature { name, needs: *needs }.check_rollback(target);
+        in_use
+            .iter()
+            .try_for_each(check)
+            .map_err(|text| Error::Policy { code: ErrorCode::IgnoredPolicy, text })
     }
 
     fn remember_failure(&mut self, reason: &str, is_to_store: bool) {

@@ -1,7 +1,9 @@
 //! The laws of [`super`] on disks in memory, of both sizes of sectors, cut off at every sector.
 
 use super::{Fault, Geometry, Header, NoTable, PRIMARY_LBA, Partition, Place, Step, Table, create};
-use crate::{crc::crc32, guid::Guid, layout};
+use crc32fast::hash as crc32;
+
+use crate::{guid::Guid, layout};
 use proptest::prelude::*;
 use std::sync::LazyLock;
 

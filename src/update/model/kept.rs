@@ -4,15 +4,13 @@
 //! what cannot be seen there: which release the passive slot was written with, how
 //! far a transfer is, what failed, and what the server has not been told yet.
 
-use crate::{
-    failure::Failures,
-    hash::Sha256,
-    metadata::KeySet,
-    omaha::{Event, EventResult, EventType, REASON_CHARACTERS_MAX},
-    payload::Checkpoint,
-};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+use proa_base::cluster_version::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use crate::omaha::{Event, EventResult, EventType, REASON_CHARACTERS_MAX};
+use crate::{failure::Failures, hash::Sha256, metadata::KeySet, payload::Checkpoint};
 
 /// Most bytes of the file: 32 failures of 512 characters are 20 KiB.
 pub const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -46,6 +44,8 @@ pub struct Kept {
     pub reports: Vec<Report>,
     /// Versions of root hashes that were seen, for people.
     pub versions: BTreeMap<String, String>,
+    /// The version of Proa in each of those that has run here.
+    pub cluster_versions: BTreeMap<String, ClusterVersion>,
 }
 
 /// A payload on its way into the passive slot.
@@ -175,6 +175,7 @@ impl Kept {
             let other = self.versions.keys().find(|key| **key != root_hash.to_string()).cloned();
             other.map(|key| self.versions.remove(&key));
         }
+        self.cluster_versions.retain(|key, _| self.versions.contains_key(key));
     }
 }
 

@@ -9,6 +9,9 @@
 //!
 //! Partitions are found by type, never by number or label: numbers and labels
 //! are for people. The numbers are those CoreOS used for the same things.
+//!
+//! An encrypted state partition has its own GPT type, so a release without encryption finds nothing to repair. An
+//! attribute marks it while it is being created; a missing header alone never permits formatting.
 
 use crate::guid::Guid;
 

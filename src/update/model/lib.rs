@@ -8,8 +8,6 @@
 //! 3. Boot an unproven slot only after the plan that spends its try succeeded.
 
 pub mod boot_record;
-#[cfg(test)]
-mod crc;
 pub mod engine;
 pub mod error_code;
 pub mod failure;

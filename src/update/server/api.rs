@@ -10,21 +10,16 @@ use http::{Method, Request, Response, StatusCode, request::Parts};
 use hyper::body::{Bytes, Incoming};
 use proa_base::audit::Entry;
 use proa_key::Role;
-use proa_update_model::{
-    omaha::bare_id,
-    rollout::{Failed, Group, Instance, Rollout, machine_key},
-    version::{Version, is_same},
-};
+use proa_transport::http::Body;
+use proa_update_model::omaha::bare_id;
+use proa_update_model::rollout::{Failed, Group, Instance, Rollout, machine_key};
+use proa_update_model::version::{Version, is_same};
 use serde_json::{Value, json};
 
-use crate::{
-    callers::Callers,
-    error::Refused,
-    http::{Body, json as json_answer, json_refusal, read_body},
-    packages::{self, Packages},
-    release::Stored,
-    store::{Place, Store},
-};
+use crate::http::{json as json_answer, json_refusal, read_body};
+use crate::packages::{self, Packages};
+use crate::store::{Place, Store};
+use crate::{callers::Callers, error::Refused, release::Stored};
 
 /// The largest body: an envelope of 32 KiB as a JSON string, with its packages.
 const BODY_BYTES_MAX: usize = 128 << 10;

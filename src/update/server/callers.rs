@@ -13,10 +13,8 @@ use std::{
 
 use http::{Method, StatusCode, header, request::Parts};
 use proa_key::Role;
-use proa_net::tls::{
-    Guest, Pass, TlsError, certificates,
-    request_signature::{self, Subject, Verifier},
-};
+use proa_transport::tls::request_signature::{self, Subject, Verifier};
+use proa_transport::tls::{Guest, Pass, TlsError, certificates};
 
 use crate::{config::Config, error::Refused, store::Store};
 

@@ -17,18 +17,13 @@ use hyper::{
 };
 use proa_base::random::random;
 use proa_etcd_client::api::url::Url;
-use proa_net::tls::{Pass, request_signature};
-use proa_net::{
-    tls::{ClientTls, TlsError, TlsFiles},
-    web::{Line, Proxies, Target},
-};
+use proa_transport::http::Body;
+use proa_transport::tls::{ClientTls, Pass, TlsError, TlsFiles, request_signature};
+use proa_transport::web::{Line, Proxies, Target};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 
-use crate::{
-    callers::{NONCE_HEADER, message},
-    http::Body,
-};
+use crate::callers::{NONCE_HEADER, message};
 
 /// The largest answer that is read: 10 000 machines of 600 bytes.
 const ANSWER_BYTES_MAX: usize = 32 << 20;

@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
 use proa_base::settings::{BadSetting, Program, Settings, checks, list, setting};
-use proa_net::tls::{Pass, TlsError, TlsFiles};
+use proa_transport::tls::{Pass, TlsError, TlsFiles};
 
 /// All that omahad can be told.
 pub const PROGRAM: Program = Program {
@@ -45,12 +45,7 @@ pub const PROGRAM: Program = Program {
         ),
         setting("etcd-keyfile", "", "private key file for etcd-certfile", checks::any),
         setting("prefix", "/proa/omaha/", "key prefix of the server's records in the store", prefix),
-        setting(
-            "fleet-prefix",
-            "/proa/fleet/",
-            "fleetd's etcd-key-prefix, used to recognize machines that do not sign their requests",
-            prefix,
-        ),
+        setting("fleet-prefix", "/proa/fleet/", "has no effect", prefix),
         setting(
             "trusted-networks",
             "",
@@ -118,8 +113,6 @@ pub struct Config {
     pub tls: Option<TlsFiles>,
     /// Prefix of every key.
     pub prefix: String,
-    /// Prefix of fleet's registry.
-    pub fleet_prefix: String,
     /// Clients that take part in rollouts without authentication.
     pub trusted_networks: Vec<IpNet>,
     /// How long one request to the store may take.
@@ -160,7 +153,6 @@ impl Config {
             endpoints: settings.list("endpoints"),
             tls: tls(&settings)?,
             prefix: settings.get("prefix").to_owned(),
-            fleet_prefix: settings.get("fleet-prefix").to_owned(),
             trusted_networks: networks(settings.get("trusted-networks"))
                 .expect("the setting's check parsed it"),
             request_timeout: settings.duration("request-timeout"),

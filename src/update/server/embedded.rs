@@ -6,13 +6,14 @@ use std::sync::Arc;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use proa_key::Role;
+use proa_transport::http::Body;
 use proa_update_model::omaha::PROA_APP;
 use serde_json::Value;
 
 use crate::callers::{Caller, Callers};
 use crate::release::{Package, Stored};
 use crate::serve::{machine, now_unix_s};
-use crate::{Failed, api::Api, config::Config, http::Body, omaha::Omaha, packages::Packages, store::Store};
+use crate::{Failed, api::Api, config::Config, omaha::Omaha, packages::Packages, store::Store};
 
 /// An update server that offers every package as its own.
 #[derive(Clone)]

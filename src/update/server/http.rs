@@ -1,21 +1,16 @@
 //! HTTP/1.1 plumbing: listeners, limits, bodies.
 
-use std::{future::Future, io, net::SocketAddr, time::Duration};
+use std::{future::Future, net::SocketAddr, time::Duration};
 
-use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited, combinators::UnsyncBoxBody};
+use http::{Request, Response, StatusCode};
 use hyper::body::{Bytes, Incoming};
-use proa_net::listener::{Limits, Server, Ticket, http::serve_http1};
-use proa_net::tls::server::ServerTls;
+use proa_transport::http::{BadBody, Body, content, read_body_up_to, with_status};
+use proa_transport::listener::{Limits, Server, Ticket};
+use proa_transport::{listener::http::serve_http1, tls::server::ServerTls};
 use tokio::net::TcpListener;
 
 use crate::error::Refused;
 
-/// A body that is sent in one piece or as it comes.
-pub type Body = UnsyncBoxBody<Bytes, io::Error>;
-
-/// A body of 64 KiB needs 15 s at 4 kB/s.
-const BODY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Open connections of one listener. Each costs a task and at most two pieces
 /// of a package: 144 MiB if all read as slowly as they can.
 const LIMITS: Limits = Limits { descriptors_each: 2, ..Limits::of(1024) };
@@ -52,30 +47,15 @@ pub async fn serve<F, Fut>(
 /// # Errors
 /// 413 for more, 408 when it does not arrive in time.
 pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, Refused> {
-    let reading = Limited::new(body, bytes_max).collect();
-    match tokio::time::timeout(BODY_TIMEOUT, reading).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            let text = format!("the request body is larger than {bytes_max} bytes");
-            Err(Refused::new(StatusCode::PAYLOAD_TOO_LARGE, text))
-        }
-        Ok(Err(_)) | Err(_) => {
-            Err(Refused::new(StatusCode::REQUEST_TIMEOUT, "the request body was not received"))
-        }
-    }
-}
-
-/// A body in one piece.
-pub fn full(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+    read_body_up_to(body, bytes_max).await.map_err(|error| match error {
+        BadBody::TooLarge(_) => Refused::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+        BadBody::Lost => Refused::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
+    })
 }
 
 /// An answer in one piece.
 pub fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(full(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
+    with_status(status, content(kind, body))
 }
 
 /// An answer in JSON.

@@ -9,20 +9,13 @@ use std::{
 };
 
 use http::HeaderMap;
-use proa_etcd_client::Code;
-use proa_fleet_model::registry::{self, MachineRecord};
 use proa_key::Role;
-use proa_net::tls::{
-    TlsError,
-    request_signature::{self, Verifier},
-};
-use proa_update_model::rollout::membership::{CHALLENGE_HEADER, Challenge, Registration};
+use proa_transport::tls::TlsError;
+use proa_transport::tls::request_signature::{self, Verifier};
+use proa_update_model::rollout::membership::{CHALLENGE_HEADER, Challenge};
 
-use crate::{config::Config, store::Store};
+use crate::config::Config;
 
-/// Headers that a proxy adds: the peer's address is then not the client's.
-const PROXY_HEADERS: [&str; 6] =
-    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 /// Interval between warnings about outsiders, who can send any number of requests.
 const WARNING_INTERVAL_S: u64 = 60;
 
@@ -35,8 +28,8 @@ pub enum Sender {
     WantsChallenge,
     /// A machine of the cluster signed it with this challenge, which may be stale.
     Signed(Challenge),
-    /// It has no valid signature, and comes from a host with these addresses.
-    Unsigned(Vec<IpAddr>),
+    /// It has no valid signature.
+    Unsigned,
 }
 
 /// Tells the cluster's machines from other clients.
@@ -69,38 +62,8 @@ impl Members {
         };
         let sender = header(CHALLENGE_HEADER)
             .and_then(|text| text.parse().map_or(Some(Sender::WantsChallenge), signed));
-        sender.unwrap_or_else(|| Sender::Unsigned(sources(headers, peer)))
+        sender.unwrap_or(Sender::Unsigned)
     }
-
-    /// A machine's entry in fleet's registry.
-    ///
-    /// # Errors
-    /// The store is unavailable.
-    pub async fn registration(
-        &self,
-        store: &Store,
-        machine: &str,
-    ) -> Result<Option<Registration>, proa_etcd_client::Error> {
-        let Ok(id) = machine.parse() else { return Ok(None) };
-        let key =
-            registry::Key::Machine(id).to_string().replacen(registry::PREFIX, &self.config.fleet_prefix, 1);
-        let value = match store.get_foreign(key).await {
-            // etcd's own access control may confine omahad to its prefix.
-            Err(error) if error.is_refused(Code::PermissionDenied) => None,
-            value => value?,
-        };
-        let record = value.and_then(|value| serde_json::from_slice::<MachineRecord>(&value).ok());
-        Ok(record.map(|record| Registration { address: record.primary_ip, boot: record.boot }))
-    }
-}
-
-/// The addresses of the host that sent a request; none if a proxy hides it.
-fn sources(headers: &HeaderMap, peer: IpAddr) -> Vec<IpAddr> {
-    if PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
-        return Vec::new();
-    }
-    let locals = if peer.is_loopback() { proa_base::net::locals().unwrap_or_default() } else { Vec::new() };
-    locals.iter().map(|local| local.address).chain([peer]).collect()
 }
 
 /// Logs, at most once a minute, that a client is served outside the rollout.

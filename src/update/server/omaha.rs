@@ -8,24 +8,13 @@ use std::{
 };
 
 use http::{HeaderMap, StatusCode};
-use proa_update_model::{
-    omaha::{AppRequest, AppResponse, CheckAnswer, OK, Request, Response, bare_id},
-    rollout::{
-        self, Group, Instance, Outcome, Records, Refusal, Rollout, Target, Visit,
-        membership::{Challenge, is_recognized},
-    },
-    version::is_same,
-};
+use proa_update_model::omaha::{AppRequest, AppResponse, CheckAnswer, OK, Request, Response, bare_id};
+use proa_update_model::rollout::{self, Group, Instance, Outcome, Records, Refusal, Rollout, Target, Visit};
+use proa_update_model::{rollout::membership::Challenge, version::is_same};
 
-use crate::{
-    config::Config,
-    error::Refused,
-    members::{Members, Sender, warn_of_outsider},
-    packages::Packages,
-    reached,
-    release::Stored,
-    store::{Change, Place, Record, Store},
-};
+use crate::members::{Members, Sender, warn_of_outsider};
+use crate::store::{Change, Place, Record, Store};
+use crate::{config::Config, error::Refused, packages::Packages, reached, release::Stored};
 
 /// Applications of one request; machines here send one.
 const APPS_MAX: usize = 8;
@@ -89,7 +78,7 @@ impl Omaha {
         store: Store,
         packages: Packages,
         config: Arc<Config>,
-    ) -> Result<Self, proa_net::tls::TlsError> {
+    ) -> Result<Self, proa_transport::tls::TlsError> {
         Ok(Self { store, packages, members: Members::new(Arc::clone(&config))?, config })
     }
 
@@ -201,12 +190,6 @@ impl Omaha {
         let machine = rollout::machine_key(&visit.app.machine_id)
             .ok_or(NoApp::Status("error-instanceRegistrationFailed"))?;
         let app = bare_id(&visit.app.app_id);
-        let registration = match sender {
-            Sender::Signed(_) | Sender::Unsigned(_) => {
-                self.members.registration(&self.store, &machine).await?
-            }
-            Sender::Trusted | Sender::WantsChallenge => None,
-        };
         for _ in 0..ATTEMPTS {
             let read = self.read(visit, &machine).await?;
             let now = Challenge { revision: read.as_of, unix_s: visit.now_unix_s };
@@ -214,20 +197,14 @@ impl Omaha {
                 Sender::Trusted => {}
                 Sender::Signed(challenge) if challenge.is_fresh(read.instance_revision, now) => {}
                 Sender::Signed(_) | Sender::WantsChallenge => return Err(NoApp::Challenge(now)),
-                Sender::Unsigned(sources)
-                    if is_recognized(sources, registration.as_ref(), read.records.instance.as_ref()) => {}
-                Sender::Unsigned(_) => {
+                Sender::Unsigned => {
                     warn_of_outsider(&machine, visit.address, visit.now_unix_s);
                     let offer =
                         rollout::offer_to_outsider(&read.records, visit.app, &machine, visit.now_unix_s);
                     return Ok((offer, read));
                 }
             }
-            let mut outcome = rollout::visit(&read.records, visit, &machine);
-            outcome.instance.is_known_by_address = matches!(sender, Sender::Unsigned(_));
-            if let (Sender::Signed(_), Some(registration)) = (sender, &registration) {
-                outcome.instance.signed_in_boot.clone_from(&registration.boot);
-            }
+            let outcome = rollout::visit(&read.records, visit, &machine);
             let mut change = change(&read, &outcome, &app);
             if read.is_full {
                 let forgotten = self.make_room(&app).await?;

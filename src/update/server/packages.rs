@@ -12,15 +12,13 @@ use futures_util::stream;
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame, Incoming};
+use proa_transport::http::{Body, full};
 use proa_update_model::hash::hex;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
-use crate::{
-    error::Refused,
-    http::{Body, answer, full},
-    range::{Part, part},
-};
+use crate::range::{Part, part};
+use crate::{error::Refused, http::answer};
 
 /// A payload is read and sent in pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;

@@ -10,9 +10,9 @@ use std::{
 
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use proa_net::host;
-use proa_net::tls::server::{ServerRules, ServerTls};
-use proa_net::tls::{Door, Pass, TlsError};
+use proa_transport::tls::server::{ServerRules, ServerTls};
+use proa_transport::tls::{Door, Pass, TlsError};
+use proa_transport::{host, http::Body};
 use proa_update_model::omaha::DOCUMENT_BYTES_MAX;
 use tokio::{
     net::TcpListener,
@@ -21,16 +21,14 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::{
-    api::Api,
-    callers::Callers,
-    config::Config,
-    error::Refused,
-    http::{self as wire, Body, answer, text_refusal},
-    omaha::Omaha,
-    packages::Packages,
-    store::Store,
-};
+use crate::api::Api;
+use crate::callers::Callers;
+use crate::config::Config;
+use crate::error::Refused;
+use crate::http::{self as wire, answer, text_refusal};
+use crate::omaha::Omaha;
+use crate::packages::Packages;
+use crate::store::Store;
 
 /// How long requests under way delay the exit. A download that is cut off is resumed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,12 +2,10 @@
 //! only if nobody else has written meanwhile.
 
 use bytes::Bytes;
-use proa_etcd_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare,
-    range_request::{SortOrder, SortTarget},
-    request_op, response_op,
-};
-use proa_etcd_client::{Client, Error, Timeouts, prefix_range};
+use proa_etcd_api::etcdserverpb::RangeRequest;
+use proa_etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proa_etcd_api::mvccpb::KeyValue;
+use proa_etcd_client::{Client, Error, Timeouts, txn};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{config::Config, error::Refused};
@@ -142,19 +140,11 @@ impl Store {
     /// # Errors
     /// The store's.
     pub async fn read(&self, places: &[Place]) -> Result<Vec<Found>, Error> {
-        let success = places.iter().map(|place| self.lookup(place)).collect();
-        let answer = self.client.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
-        let as_of = answer.header.map_or(0, |header| header.revision);
-        let found = answer.responses.into_iter().map(|response| match response.response {
-            Some(response_op::Response::ResponseRange(range)) => {
-                let record = |kv: proa_etcd_api::mvccpb::KeyValue| Record {
-                    key: self.inward(&kv.key),
-                    value: kv.value,
-                    revision: kv.mod_revision,
-                };
-                Found { count: range.count, records: range.kvs.into_iter().map(record).collect(), as_of }
-            }
-            _ => Found::default(),
+        let reads = places.iter().map(|place| self.lookup(place)).collect();
+        let (as_of, ranges) = self.client.read_together(reads).await?;
+        let found = ranges.into_iter().map(|range| {
+            let records = range.kvs.into_iter().map(|kv| self.record(kv)).collect();
+            Found { count: range.count, records, as_of }
         });
         Ok(found.collect())
     }
@@ -168,15 +158,6 @@ impl Store {
         Ok(found.into_iter().next().unwrap_or_default())
     }
 
-    /// Reads a key of another component, outside this store's prefix.
-    ///
-    /// # Errors
-    /// The store's.
-    pub async fn get_foreign(&self, key: String) -> Result<Option<Bytes>, Error> {
-        let answer = self.client.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await?;
-        Ok(answer.kvs.into_iter().next().map(|found| found.value))
-    }
-
     /// Hands all records under a prefix to `take`, page after page, so that
     /// never all are in memory.
     ///
@@ -187,19 +168,8 @@ impl Store {
         prefix: &str,
         mut take: impl FnMut(&Record) -> Result<(), Refused>,
     ) -> Result<(), Refused> {
-        let (mut key, range_end) = prefix_range(self.outward(prefix).as_ref());
-        loop {
-            let range_end = range_end.clone();
-            let request = RangeRequest { key, range_end, limit: PAGE_RECORDS, ..RangeRequest::default() };
-            let answer = self.client.range(request).await?;
-            for kv in &answer.kvs {
-                let record =
-                    Record { key: self.inward(&kv.key), value: kv.value.clone(), revision: kv.mod_revision };
-                take(&record)?;
-            }
-            let Some(last) = answer.kvs.last().filter(|_| answer.more) else { return Ok(()) };
-            key = [last.key.as_ref(), b"\0"].concat().into();
-        }
+        let take = |page: Vec<KeyValue>| page.into_iter().try_for_each(|kv| take(&self.record(kv)));
+        self.client.scan(txn::under(self.outward(prefix)), PAGE_RECORDS, take).await.map(drop)
     }
 
     /// Makes a change; `false` when a guard failed and nothing was done.
@@ -207,84 +177,45 @@ impl Store {
     /// # Errors
     /// The store's. After [`Error::Unavailable`] it may have been made all the same.
     pub async fn commit(&self, change: Change) -> Result<bool, Error> {
-        let one = change.guards.iter().map(|(key, revision)| self.compare(key, *revision));
-        let under = change.guards_under.iter().map(|(prefix, as_of)| self.compare_under(prefix, *as_of));
-        let request = TxnRequest {
-            compare: one.chain(under).collect(),
-            success: change.writes.into_iter().map(|(key, value)| self.write(&key, value)).collect(),
-            failure: Vec::new(),
-        };
-        Ok(self.client.txn(request).await?.succeeded)
+        let one = change.guards.iter().map(|(key, revision)| txn::modified_at(self.outward(key), *revision));
+        let under = change
+            .guards_under
+            .iter()
+            .map(|(prefix, as_of)| txn::unwritten_after(self.outward(prefix), *as_of));
+        let writes = change.writes.into_iter().map(|(key, value)| match value {
+            Some(value) => txn::put(self.outward(&key), value, 0),
+            None => txn::delete(self.outward(&key)),
+        });
+        let (guards, writes) = (one.chain(under).collect(), writes.collect());
+        Ok(self.client.commit(guards, writes).await?.is_some())
     }
 
-    fn lookup(&self, place: &Place) -> RequestOp {
-        let (Place::Key(key)
-        | Place::Under(key)
-        | Place::KeysUnder(key)
-        | Place::OldestUnder(key)
-        | Place::CountUnder(key)) = place;
-        let key = self.outward(key);
-        let (key, range_end) = match place {
-            Place::Key(_) => (key, Bytes::new()),
-            Place::Under(_) | Place::KeysUnder(_) | Place::OldestUnder(_) | Place::CountUnder(_) => {
-                prefix_range(&key)
-            }
-        };
-        let is_oldest = matches!(place, Place::OldestUnder(_));
-        let (sort_order, sort_target) =
-            if is_oldest { (SortOrder::Ascend, SortTarget::Mod) } else { Default::default() };
-        let range = RangeRequest {
-            key,
-            range_end,
-            sort_order: sort_order.into(),
-            sort_target: sort_target.into(),
-            keys_only: is_oldest || matches!(place, Place::KeysUnder(_)),
-            count_only: matches!(place, Place::CountUnder(_)),
-            ..RangeRequest::default()
-        };
-        RequestOp { request: Some(request_op::Request::RequestRange(range)) }
-    }
-
-    fn write(&self, key: &str, value: Option<Bytes>) -> RequestOp {
-        let key = self.outward(key);
-        let request = match value {
-            Some(value) => {
-                request_op::Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })
-            }
-            None => request_op::Request::RequestDeleteRange(DeleteRangeRequest {
-                key,
-                ..DeleteRangeRequest::default()
-            }),
-        };
-        RequestOp { request: Some(request) }
-    }
-
-    fn compare(&self, key: &str, revision: i64) -> Compare {
-        Compare {
-            result: compare::CompareResult::Equal.into(),
-            target: compare::CompareTarget::Mod.into(),
-            key: self.outward(key),
-            target_union: Some(compare::TargetUnion::ModRevision(revision)),
-            ..Compare::default()
+    fn lookup(&self, place: &Place) -> RangeRequest {
+        let under = |prefix: &str| txn::under(self.outward(prefix));
+        let keys = |prefix: &str| RangeRequest { keys_only: true, ..under(prefix) };
+        match place {
+            Place::Key(key) => txn::one(self.outward(key)),
+            Place::Under(prefix) => under(prefix),
+            Place::KeysUnder(prefix) => keys(prefix),
+            Place::OldestUnder(prefix) => RangeRequest {
+                sort_order: SortOrder::Ascend.into(),
+                sort_target: SortTarget::Mod.into(),
+                ..keys(prefix)
+            },
+            Place::CountUnder(prefix) => RangeRequest { count_only: true, ..under(prefix) },
         }
     }
 
-    fn compare_under(&self, prefix: &str, as_of: i64) -> Compare {
-        let (key, range_end) = prefix_range(&self.outward(prefix));
-        Compare {
-            result: compare::CompareResult::Less.into(),
-            key,
-            range_end,
-            ..self.compare(prefix, as_of + 1)
+    fn outward(&self, key: &str) -> String {
+        format!("{}{key}", self.prefix)
+    }
+
+    fn record(&self, kv: KeyValue) -> Record {
+        let key = String::from_utf8_lossy(&kv.key);
+        Record {
+            key: key.strip_prefix(&self.prefix).unwrap_or(&key).to_owned(),
+            value: kv.value,
+            revision: kv.mod_revision,
         }
-    }
-
-    fn outward(&self, key: &str) -> Bytes {
-        format!("{}{key}", self.prefix).into()
-    }
-
-    fn inward(&self, key: &[u8]) -> String {
-        let text = String::from_utf8_lossy(key);
-        text.strip_prefix(&self.prefix).unwrap_or(&text).to_owned()
     }
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::{File, Metadata};
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -34,33 +35,61 @@ pub fn are_tracked(root: &Path) -> bool {
     root.is_dir() && File::open(root).is_ok_and(|it| TRACKING.contains(&place::filesystem_type(&it)))
 }
 
-/// The relative paths of changed files, and of all files in renamed directories; `None` if there are too many.
-/// `stable` has the directories that had the same path at that time.
-pub fn list(root: &Path, since_unix_s: u64, stable: &Directories) -> Option<Vec<OsString>> {
-    let device = root.metadata().ok()?.dev();
+/// The relative paths of the entries that have changed, and of all entries in renamed directories.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The regular files.
+    pub files: Vec<OsString>,
+    /// The directories, each before those in it. The top one has the empty path.
+    pub directories: Vec<OsString>,
+    /// The links and special files.
+    pub others: Vec<OsString>,
+}
+
+/// The changes since a time; `None` if there are too many, or if an entry cannot be read. `stable` has the directories
+/// that had the same path at that time.
+///
+/// Writers are frozen during this walk. So it reads each entry's metadata relative to its open directory, which saves
+/// the lookup of the whole path.
+pub fn list(root: &Path, since_unix_s: u64, stable: &Directories) -> Option<Changes> {
+    let top = root.metadata().ok()?;
+    let device = top.dev();
     let is_changed = |it: &Metadata| it.dev() != device || it.ctime().unsigned_abs() >= since_unix_s;
     // A new entry sets both times. A rename sets only one, which reveals a directory that has been away and is back.
     let is_renamed = |path: &Path, it: &Metadata| {
         (it.ctime(), it.ctime_nsec()) != (it.mtime(), it.mtime_nsec()) || !stable.contains(&hash(path, it))
     };
-    let (mut names, mut renamed) = (Vec::new(), None::<PathBuf>);
-    for entry in place::walk(root) {
-        let (path, metadata) = (entry.path(), entry.metadata().ok());
-        renamed = renamed.filter(|it| path.starts_with(it));
-        if entry.file_type().is_dir() {
-            if renamed.is_none() && metadata.is_none_or(|it| is_changed(&it) && is_renamed(path, &it)) {
-                renamed = Some(path.to_owned());
+    let (mut changes, mut pending) = (Changes::default(), vec![(PathBuf::new(), top, false)]);
+    while let Some((relative, metadata, is_in_renamed)) = pending.pop() {
+        let path = relative.iter().fold(root.to_owned(), |path, name| path.join(name));
+        let is_top = relative.as_os_str().is_empty();
+        let has_moved = is_in_renamed || (is_changed(&metadata) && is_renamed(&path, &metadata));
+        changes.directories.extend((has_moved || is_changed(&metadata)).then(|| relative.clone().into()));
+        for entry in unless_gone(fs::read_dir(&path)).ok()?.into_iter().flatten() {
+            let Some(entry) = unless_gone(entry).ok()? else { break };
+            let Some(metadata) = unless_gone(entry.metadata()).ok()? else { continue };
+            if metadata.is_dir() {
+                if !is_top || place::is_data(&entry.path()) {
+                    pending.push((relative.join(entry.file_name()), metadata, has_moved));
+                }
+            } else if has_moved || is_changed(&metadata) {
+                let names = if metadata.is_file() { &mut changes.files } else { &mut changes.others };
+                names.push(relative.join(entry.file_name()).into());
             }
-        } else if entry.file_type().is_file()
-            && (renamed.is_some() || metadata.is_none_or(|it| is_changed(&it)))
-        {
-            names.push(path.strip_prefix(root).ok()?.into());
-        }
-        if names.len() > MAX_CHANGED {
-            return None;
+            if changes.files.len() + changes.others.len() + changes.directories.len() > MAX_CHANGED {
+                return None;
+            }
         }
     }
-    Some(names)
+    Some(changes)
+}
+
+/// An entry that vanishes during a walk changes its directory, so the next walk sees that.
+pub fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 #[cfg(test)]
@@ -81,7 +110,7 @@ mod tests {
              timeout 10 sh -c 'until [ $(stat -c %Z now) != $(stat -c %Z same) ]; do sleep 0.1; touch now; done'");
         let (since, stable) = (root.path().join("now").metadata().unwrap().ctime(), directories(root.path()));
         run("mv a t; mv b a; mv t b; touch b/new grown/new; mv back t; mv t back");
-        let mut names = list(root.path(), since.unsigned_abs(), &stable).unwrap();
+        let mut names = list(root.path(), since.unsigned_abs(), &stable).unwrap().files;
         names.sort();
         assert_eq!(names, ["a/f", "b/new", "b/sub/f", "back/f", "grown/new", "now"]);
     }

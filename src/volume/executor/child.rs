@@ -18,8 +18,8 @@ fn failure(command: &Command, message: &[u8]) -> Error {
 
 /// The output of a command that must succeed.
 pub fn output(command: &mut Command) -> Result<Vec<u8>> {
-    let output = command.output().map_err(Error::file("start", command.get_program()))?;
-    if output.status.success() { Ok(output.stdout) } else { Err(failure(command, &output.stderr)) }
+    proa_system::command::output(command, proa_system::command::WORK_TIMEOUT)
+        .map_err(|error| Error::Invalid(error.to_string()))
 }
 
 /// Runs a command that fills `directory`. It is killed once the job file is gone, or before the disk is so full

@@ -1,10 +1,10 @@
 //! File operations, including writes into directories that a container can modify.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use proa_volume_model::seed::{Permissions, ShippedFile};
@@ -76,13 +76,12 @@ pub(crate) fn sync_filesystem(path: &Path) -> Result<(), Error> {
 
 /// Creates a directory that only root can enter, and its parents.
 pub fn create_private_directory(path: &Path) -> Result<(), Error> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file("create", path))
+    proa_base::file::create_private_directory(path).map_err(Error::file("create", path))
 }
 
 /// Removes a file or a directory tree, if it exists.
 pub fn remove(path: &Path) -> Result<(), Error> {
-    let result = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    unless(ErrorKind::NotFound, result).map(drop).map_err(Error::file("remove", path))
+    proa_base::file::remove(path).map_err(Error::file("remove", path))
 }
 
 /// Durably creates or replaces `root/relative`.

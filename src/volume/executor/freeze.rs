@@ -90,8 +90,8 @@ impl Freeze {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "the changed files cannot be copied within a pause of {} s; raise x-proa.backup.max_pause, or use a dump \
-             command",
+            "the changes cannot be found and copied within a pause of {} s; in x-proa.backup, raise max_pause, or use \
+             dump for a database, or live for independent files",
             self.limit.as_secs()
         )))
     }

@@ -1,11 +1,14 @@
 //! The only code that creates, seeds, replaces or deletes application data. [`proa_volume_model`] decides.
 //!
-//! `fleet-container` and proad both call it, and a file lock serializes their changes. All functions block.
+//! `fleet-container` and `proad worker` both call it, and a file lock serializes their changes. All functions block.
+//!
+//! Staging and the trash are on the data's own file system, so that replacing and deleting are renames.
 
 pub mod archive;
 pub mod blocks;
 mod changes;
 mod child;
+mod devices;
 mod error;
 pub mod files;
 pub mod freeze;
@@ -16,6 +19,7 @@ mod place;
 mod podman;
 pub mod prepare;
 pub mod report;
+pub mod scratch;
 mod seed;
 pub mod sftp;
 pub mod snapshot;

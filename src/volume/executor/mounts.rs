@@ -58,14 +58,11 @@ fn first_unmounted(mut paths: Vec<PathBuf>) -> Result<Option<String>, Error> {
     if candidates.is_empty() {
         return Ok(None);
     }
-    let mut command = Command::new("systemctl");
-    command.args(["show", "--property=LoadState,ActiveState", "--"]).args(&candidates);
-    let output = command.output().map_err(Error::io("start systemctl"))?;
-    if !output.status.success() {
-        let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        return Err(Error::io("list the mount units")(std::io::Error::other(message)));
-    }
-    let text = String::from_utf8_lossy(&output.stdout);
+    let text = proa_system::systemd::show(
+        "LoadState,ActiveState",
+        &Vec::from_iter(candidates.iter().map(|path| path.to_string_lossy())),
+    )
+    .map_err(Error::io("list the mount units"))?;
     let has = |unit: &str, property| unit.lines().any(|line| line == property);
     // systemd has no unit for a new entry until it reloads, nor for any device if it runs in a container.
     let fstab = files::read_optional("/etc/fstab".as_ref())?.unwrap_or_default();

@@ -11,7 +11,7 @@ use proa_volume_model::marker::Found;
 use proa_volume_model::source::{self, Backing, STACKS_DIRECTORY};
 use walkdir::{DirEntry, WalkDir};
 
-use crate::{Error, Result, child, files, markers, mounts, podman};
+use crate::{Error, Result, child, devices, files, markers, mounts, podman};
 
 /// The start of the names of private directories. A volume that is a whole disk contains them, but they are not its data.
 pub const PRIVATE_PREFIX: &str = ".proa-volume-";
@@ -35,7 +35,7 @@ pub struct Place {
 }
 
 /// Whether a top-level entry belongs to the application.
-fn is_data(path: &Path) -> bool {
+pub fn is_data(path: &Path) -> bool {
     match path.file_name().and_then(OsStr::to_str).unwrap_or_default() {
         "lost+found" => fs::read_dir(path).map_or(true, |mut it| it.next().is_some()),
         name => !(name.starts_with(PRIVATE_PREFIX) && name.len() == PRIVATE_PATTERN.len()),
@@ -57,10 +57,16 @@ pub fn walk(path: &Path) -> impl Iterator<Item = DirEntry> {
 
 /// The disk usage of a path. Each of a file's hard links counts for a share.
 pub fn measure(path: &Path) -> u64 {
+    count(path).0
+}
+
+/// The result of [`measure`], and the number of entries.
+pub fn count(path: &Path) -> (u64, u64) {
+    let bytes = |it: fs::Metadata| it.blocks() * 512 / if it.is_dir() { 1 } else { it.nlink().max(1) };
     walk(path)
         .flat_map(|it| it.metadata())
-        .map(|it| it.blocks() * 512 / if it.is_dir() { 1 } else { it.nlink().max(1) })
-        .sum()
+        .map(bytes)
+        .fold((0, 0), |(sum, count), bytes| (sum + bytes, count + 1))
 }
 
 /// The magic number of a file's file system.
@@ -107,6 +113,7 @@ impl Place {
         let path = match Backing::of(options.as_deref()) {
             _ if source.starts_with('/') => source.into(),
             Backing::Directory(path) => path.into(),
+            Backing::Device(_) if devices::is_held(source) => podman::directory(source).join("_data"),
             // The directory itself may be the mount of a server that does not respond.
             Backing::None | Backing::Device(_) => podman::directory(source),
             Backing::Local => podman::directory(source).join("_data"),
@@ -140,6 +147,7 @@ impl Place {
         let Self { source, path, .. } = self;
         source::check(source).map_err(Error::Invalid)?;
         match (self.backing(), Path::new(source).strip_prefix(STACKS_DIRECTORY)) {
+            (Backing::Device(_), _) if devices::is_held(source) => Ok(()),
             (Backing::Device(_) | Backing::None, _) => {
                 Err(format!("{source} is another file system; copy that directly"))
             }

@@ -13,11 +13,11 @@ use crate::{Error, Result, child, files};
 const OPTIONS_FILE: &str = "proa-options.json";
 
 pub fn directory(name: &str) -> PathBuf {
-    Path::new(proa_docker_engine::STORAGE).join("volumes").join(name)
+    Path::new(proa_podman_executor::STORAGE).join("volumes").join(name)
 }
 
-fn volume(arguments: &[&str]) -> Result<Vec<u8>> {
-    child::output(proa_docker_engine::podman().env_remove("NOTIFY_SOCKET").arg("volume").args(arguments))
+pub fn volume(arguments: &[&str]) -> Result<Vec<u8>> {
+    child::output(proa_podman_executor::podman().env_remove("NOTIFY_SOCKET").arg("volume").args(arguments))
 }
 
 /// Waits until container storage has been set up after a boot.

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use proa_volume_model::source;
 
-use crate::snapshot::check_reserve;
+use crate::scratch::check_reserve;
 use crate::{Error, Result, child, mounts};
 
 const SERVER: &str = "/usr/lib/openssh/sftp-server";
@@ -25,7 +25,7 @@ pub fn serve(directory: &str) -> Result {
     source::check(directory).map_err(Error::Invalid)?;
     mounts::check(vec![directory.into()])?;
     let existing = Path::new(directory).ancestors().find(|it| it.exists()).unwrap_or("/".as_ref());
-    let (mut command, is_full) = (Command::new(SERVER), check_reserve(existing, 0).is_err());
+    let (mut command, is_full) = (Command::new(SERVER), check_reserve(existing, 0, 0).is_err());
     if is_full {
         eprintln!("the disk of {directory} is almost full");
         let limit = libc::rlimit { rlim_cur: SMALL_FILE_BYTES, rlim_max: SMALL_FILE_BYTES };
@@ -39,6 +39,6 @@ pub fn serve(directory: &str) -> Result {
         }
     }
     let full = |_| Error::Invalid(format!("the disk of {directory} is almost full"));
-    let check = || if is_full { Ok(()) } else { check_reserve(existing, 0).map_err(full) };
+    let check = || if is_full { Ok(()) } else { check_reserve(existing, 0, 0).map_err(full) };
     child::supervise(command, check)?.map_or(Ok(()), |(_, error)| Err(error))
 }

@@ -3,6 +3,7 @@
 //! The passes are those of a [move](crate::transfer), but the writers are only frozen for the final one. The result
 //! is what the volumes would hold if their writers were killed at that instant.
 
+use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -11,16 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use proa_volume_model::backup::{Method, Selection, literal_pattern, reserve_bytes};
-use proa_volume_model::{inventory::size, marker::Marker};
+use proa_volume_model::backup::{Method, Selection, literal_pattern};
+use proa_volume_model::{marker::Marker, pass::Cursor};
 
-use crate::freeze::Freeze;
+use crate::changes::{self, Changes};
 use crate::place::{self, DATA, PRIVATE_PATTERN, PRIVATE_PREFIX, Place};
-use crate::transfer::{self, CHANGED_STATUSES, Cursor, Pass};
-use crate::{Error, Result, changes, child, files, job, markers, random_id};
+use crate::scratch::{self, check_reserve};
+use crate::transfer::{self, CHANGED_STATUSES, Pass, VANISHED_STATUS};
+use crate::{Error, Result, child, devices, files, freeze::Freeze, job, markers};
 
-/// A record for each private directory of a snapshot, so that none survives a crash.
-const RECORDS: &str = "/var/lib/proa/volume-snapshots";
 const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Passes repeat while the writers run, until one is this short.
 const SHORT_PASS: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ const MAX_LIVE_PASSES: usize = 3;
 const MAX_FINAL_PASSES: usize = 3;
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// One volume's snapshot. It takes disk space until [`sweep`].
+/// One volume's snapshot. It takes disk space until [`scratch::sweep`].
 pub struct Snapshot {
     /// A private directory whose entry `data` has the files.
     pub directory: PathBuf,
@@ -41,41 +41,38 @@ pub struct Snapshot {
     cursor: Option<Cursor>,
     /// The directories that every pass has seen at the same path.
     stable: changes::Directories,
+    /// Whether a pass over all files has ended without an error, so that later ones may copy only the changes.
+    is_whole: bool,
     /// The files with dumps, and their paths in the data.
     dumps: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Checks that a file system keeps its reserve after `needed_bytes` more.
+/// Checks that the disk has room for the copy that a backup makes. The files are counted only if that is in doubt.
 ///
 /// # Errors
-/// It does not.
-pub fn check_reserve(directory: &Path, needed_bytes: u64) -> Result {
-    let usage = proa_base::disk::usage(directory).map_err(Error::file("measure", directory))?;
-    let reserve_bytes = reserve_bytes(usage.size_bytes);
-    if usage.available_bytes >= needed_bytes + reserve_bytes {
+/// It has not.
+pub fn check_room(selection: &Selection) -> Result {
+    // Any other problem is reported by the backup itself.
+    let Some(place) = Place::current(&selection.source).ok().filter(|_| selection.method == Method::Frozen)
+    else {
         return Ok(());
-    }
-    let copy = (needed_bytes > 0).then(|| format!("a temporary copy of {}", size(Some(needed_bytes))));
-    Err(Error::Invalid(format!(
-        "{} would leave less than {} of the disk free; free space, or see live and exclude in x-proa.backup",
-        copy.as_deref().unwrap_or("the backup"),
-        size(Some(reserve_bytes))
-    )))
+    };
+    let usage = proa_base::disk::usage(&place.path).map_err(Error::file("measure", &place.path))?;
+    let used_inodes = usage.inodes.saturating_sub(usage.free_inodes.unwrap_or(0));
+    check_reserve(&place.path, usage.size_bytes.saturating_sub(usage.available_bytes), used_inodes).or_else(
+        |_| {
+            let (bytes, inodes) = measure(&place, selection);
+            check_reserve(&place.path, bytes, inodes)
+        },
+    )
 }
 
-/// Deletes all snapshots.
-///
-/// # Errors
-/// A directory cannot be removed yet.
-pub fn sweep() -> Result {
-    for record in files::paths(RECORDS, None)? {
-        if let Some(directory) = files::load::<PathBuf>(&record)? {
-            crate::mounts::check(vec![directory.clone()])?;
-            files::remove(&directory)?;
-        }
-        files::remove(&record)?;
-    }
-    Ok(())
+/// The disk usage and the number of the files that are copied.
+fn measure(place: &Place, selection: &Selection) -> (u64, u64) {
+    let excluded = selection.excluded.iter().map(|it| place::count(&place.path.join(it)));
+    excluded.fold(place::count(&place.path), |all, part| {
+        (all.0.saturating_sub(part.0), all.1.saturating_sub(part.1))
+    })
 }
 
 /// Writes the blocks in which `copy` differs from `original`. Most of a large database file is unchanged.
@@ -106,19 +103,22 @@ impl Snapshot {
     /// # Errors
     /// This machine does not have the current data.
     pub fn begin(selection: Selection) -> Result<Self> {
-        let (place, id) = (Place::current(&selection.source)?, random_id()?);
+        devices::hold(&selection.source)?;
+        let place = Place::current(&selection.source)?;
         // A copy goes to the volume's own disk. Everything else is small, and should not appear in the volume.
-        let directory = match selection.method {
-            Method::Live | Method::Excluded => {
-                Path::new(place::PRIVATE_PARENT).join(format!("{PRIVATE_PREFIX}{id}"))
-            }
-            Method::Frozen | Method::Dumped => place.private_directory(&id)?,
-        };
-        files::save(&Path::new(RECORDS).join(id), &directory)?;
-        files::create_private_directory(&directory)?;
-        let directory = directory.canonicalize().map_err(Error::file("read", &directory))?;
+        let is_large = matches!(selection.method, Method::Frozen | Method::Dumped);
+        let directory = scratch::create(is_large.then_some(&place))?;
         let (markers, stable) = (markers::below(&selection.source)?, Default::default());
-        Ok(Self { directory, markers, selection, place, cursor: None, stable, dumps: Vec::new() })
+        Ok(Self {
+            directory,
+            markers,
+            selection,
+            place,
+            cursor: None,
+            stable,
+            is_whole: false,
+            dumps: Vec::new(),
+        })
     }
 
     /// For [`Method::Live`], the path to mount on `data` while the snapshot is read.
@@ -150,7 +150,7 @@ impl Snapshot {
         let (file, start) = (self.directory.join(format!("dump-{}", self.dumps.len())), Instant::now());
         command.stdin(Stdio::null()).stdout(File::create(&file).map_err(Error::file("create", &file))?);
         let check = || match start.elapsed() < DUMP_TIMEOUT {
-            true => check_reserve(&self.directory, 0),
+            true => check_reserve(&self.directory, 0, 0),
             false => Err(Error::Invalid("the dump command has timed out".into())),
         };
         match child::supervise(command, check)? {
@@ -177,15 +177,9 @@ impl Snapshot {
         fs::rename(dump, files::entry(&parent, name))
     }
 
-    /// The disk usage of the files that are copied.
-    fn measure(&self) -> u64 {
-        let excluded = self.selection.excluded.iter().map(|it| place::measure(&self.place.path.join(it)));
-        place::measure(&self.place.path).saturating_sub(excluded.sum())
-    }
-
     /// Starts the tracking of changes. After the sync, a write through `mmap` updates the ctime again.
     fn track(&mut self) -> Result {
-        self.cursor = Some(Cursor::now());
+        self.cursor = Some(transfer::cursor());
         files::sync_filesystem(&self.place.path)?;
         self.stable = changes::directories(&self.place.path);
         Ok(())
@@ -193,16 +187,16 @@ impl Snapshot {
 
     /// Copies the files that have changed since the last pass.
     fn update(&mut self, pass: Pass, check: &dyn Fn() -> Result) -> Result {
-        let (root, cursor) = (&self.place.path, Cursor::now());
+        let (root, cursor) = (&self.place.path, transfer::cursor());
         if pass == Pass::Live {
             self.stable = &self.stable & &changes::directories(root);
         }
-        let changed = self.cursor.and_then(|it| it.changes(root, &self.stable));
+        let changed = self.cursor.and_then(|it| transfer::changed(it, root, &self.stable));
         match (&changed, pass) {
             // The final pass compares all files anyway.
             (None, Pass::Live) => return Ok(()),
             // Only these can have dirty pages. Syncing the file system would also write the whole copy to disk.
-            (Some(names), Pass::Live) => names.iter().try_for_each(|it| write_back(root, it))?,
+            (Some(changes), Pass::Live) => changes.files.iter().try_for_each(|it| write_back(root, it))?,
             (_, Pass::Final) => {}
         }
         let data = self.directory.join(DATA);
@@ -210,8 +204,11 @@ impl Snapshot {
             let original = root.iter().chain(copy.strip_prefix(&data).unwrap_or(copy)).collect::<PathBuf>();
             update_blocks(&original, copy, check).is_ok()
         };
-        transfer::invalidate_all(&data, changed.as_deref(), synchronize)?;
-        self.copy(pass, check)?;
+        transfer::invalidate_all(&data, changed.as_ref().map(|it| &it.files[..]), synchronize)?;
+        match changed.filter(|_| self.is_whole) {
+            Some(changes) => self.copy_changes(changes, pass, check)?,
+            None => self.copy(pass, check)?,
+        }
         // The final pass leaves dirty pages behind, so a repetition must look back to the last live one.
         self.cursor = if pass == Pass::Live { Some(cursor) } else { self.cursor };
         Ok(())
@@ -229,20 +226,59 @@ impl Snapshot {
         command.args(["--archive", "--reflink=auto", "--no-target-directory"]).arg(root.join("."));
         command.arg(self.directory.join(DATA)).stdin(Stdio::null()).stdout(Stdio::null());
         child::lower_priority(&mut command);
-        child::supervise(command, || check_reserve(&self.directory, 0)).map(drop)
+        child::supervise(command, || check_reserve(&self.directory, 0, 0)).map(drop)
     }
 
-    fn copy(&self, pass: Pass, check: &dyn Fn() -> Result) -> Result {
-        let (root, mut command) = (&self.place.path, transfer::rsync());
+    /// Compares all files.
+    fn copy(&mut self, pass: Pass, check: &dyn Fn() -> Result) -> Result {
+        let mut command = transfer::rsync();
         command.args(self.exclusions().iter().map(|it| format!("--exclude={it}")));
+        self.is_whole = self.run_rsync(command, pass, check)?;
+        Ok(())
+    }
+
+    /// Copies and deletes only what has changed, so that its time does not depend on the number of idle files.
+    fn copy_changes(&mut self, changes: Changes, pass: Pass, check: &dyn Fn() -> Result) -> Result {
+        let (data, list) = (self.directory.join(DATA), self.directory.join("changes"));
+        let is_excluded = |name: &OsString| {
+            let is_content =
+                |path: &String| Path::new(name) != Path::new(path) || self.place.path.join(path).is_file();
+            self.selection.excluded.iter().any(|path| Path::new(name).starts_with(path) && is_content(path))
+        };
+        for name in changes.directories.iter().filter(|name| !is_excluded(name)) {
+            check()?;
+            remove_vanished(&self.place.path, &data, name.as_ref())
+                .map_err(Error::file("update", data.join(name)))?;
+        }
+        let all = changes.directories.iter().chain(&changes.files).chain(&changes.others);
+        let names = Vec::from_iter(
+            all.filter(|it| !it.is_empty() && !is_excluded(it)).map(|it| it.as_encoded_bytes()),
+        );
+        // To rsync, a name that starts with # or ; is a comment.
+        let lines = Vec::from_iter(names.iter().flat_map(|name| [b"./", *name, b"\0"])).concat();
+        fs::write(&list, lines).map_err(Error::file("write", &list))?;
+        let (mut entries, mut top) = (transfer::exact_rsync(), transfer::exact_rsync());
+        entries
+            .args(["--from0", "--force", "--ignore-missing-args"])
+            .arg(format!("--files-from={}", list.display()));
+        top.args(["--no-recursive", "--dirs", "--exclude=*"]);
+        for command in (!names.is_empty()).then_some(entries).into_iter().chain([top]) {
+            self.is_whole &= self.run_rsync(command, pass, check)?;
+        }
+        files::remove(&list)
+    }
+
+    /// Returns whether every file that still exists was copied.
+    fn run_rsync(&self, mut command: Command, pass: Pass, check: &dyn Fn() -> Result) -> Result<bool> {
+        let root = &self.place.path;
         command.arg(if root.is_dir() { root.join("") } else { root.clone() }).arg(self.directory.join(DATA));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         if pass == Pass::Live {
             child::lower_priority(&mut command);
         }
-        match child::supervise(command, || check().and_then(|()| check_reserve(&self.directory, 0)))? {
+        match child::supervise(command, || check().and_then(|()| check_reserve(&self.directory, 0, 0)))? {
             Some((status, error)) if pass == Pass::Final || !CHANGED_STATUSES.contains(&status) => Err(error),
-            Some(_) | None => Ok(()),
+            failure => Ok(failure.is_none_or(|(status, _)| status == VANISHED_STATUS)),
         }
     }
 
@@ -260,6 +296,19 @@ impl Snapshot {
         }
         Ok(())
     }
+}
+
+/// Removes the entries of a directory of the copy that the original no longer has.
+fn remove_vanished(root: &Path, data: &Path, relative: &Path) -> io::Result<()> {
+    let copy = relative.iter().fold(data.to_owned(), |path, name| path.join(name));
+    // It may be new, or a link to the machine's own files that rsync is about to replace.
+    if !copy.canonicalize().is_ok_and(|it| it == copy && it.is_dir()) {
+        return Ok(());
+    }
+    let names =
+        |path: &Path| fs::read_dir(path)?.map(|it| Ok(it?.file_name())).collect::<io::Result<HashSet<_>>>();
+    let kept = changes::unless_gone(names(&root.join(relative)))?.unwrap_or_default();
+    names(&copy)?.difference(&kept).try_for_each(|name| proa_base::file::remove(&copy.join(name)))
 }
 
 /// Makes a file's pages clean. It may have vanished, or have been replaced with anything.
@@ -298,8 +347,9 @@ pub fn capture(snapshots: &mut [Snapshot], max_pause_s: u64) -> Result<Duration>
 fn copy_together(snapshots: &mut [&mut Snapshot], max_pause_s: u64) -> Result<Duration> {
     snapshots.iter_mut().try_for_each(|it| it.track())?;
     let mut start = Instant::now();
-    for snapshot in snapshots.iter() {
-        check_reserve(&snapshot.directory, snapshot.measure())?;
+    for snapshot in snapshots.iter_mut() {
+        let (bytes, inodes) = measure(&snapshot.place, &snapshot.selection);
+        check_reserve(&snapshot.directory, bytes, inodes)?;
         snapshot.copy_in_kernel()?;
         snapshot.copy(Pass::Live, &|| Ok(()))?;
     }

@@ -8,12 +8,11 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
-use proa_volume_model::marker::Marker;
-use serde::{Deserialize, Serialize};
+use proa_volume_model::pass::{Cursor, Offer};
 
 use crate::place::{self, DATA, PRIVATE_PATTERN, Place};
 use crate::{Error, RUNTIME_DIRECTORY, Result, blocks, changes, child, files, job, markers, now_unix_s};
@@ -21,43 +20,21 @@ use crate::{Error, RUNTIME_DIRECTORY, Result, blocks, changes, child, files, job
 /// It covers coarse timestamps, writes that are under way, and small steps of the clock.
 const MARGIN_S: u64 = 2;
 /// rsync's exit statuses for files that changed or vanished while it ran.
-pub(crate) const CHANGED_STATUSES: [i32; 2] = [23, 24];
+pub(crate) const CHANGED_STATUSES: [i32; 2] = [23, VANISHED_STATUS];
+/// The one that means nothing but vanished files.
+pub(crate) const VANISHED_STATUS: i32 = 24;
 
-/// The start of a pass, by the source's clock.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Cursor {
-    unix_s: u64,
-    /// The time of the boot. It changes if the machine reboots or its clock is set.
-    boot_unix_s: u64,
+/// The start of a pass that begins now.
+pub(crate) fn cursor() -> Cursor {
+    let (unix_s, uptime_s) = (now_unix_s(), proa_base::machine::uptime_s());
+    Cursor { unix_s, boot_unix_s: unix_s.saturating_sub(uptime_s) }
 }
 
-impl Cursor {
-    pub(crate) fn now() -> Self {
-        let (unix_s, uptime_s) = (now_unix_s(), proa_base::machine::uptime_s());
-        Self { unix_s, boot_unix_s: unix_s.saturating_sub(uptime_s) }
-    }
-
-    /// The files that may have changed since this cursor; `None` for all.
-    pub(crate) fn changes(self, path: &Path, stable: &changes::Directories) -> Option<Vec<OsString>> {
-        let has_same_clock = self.boot_unix_s.abs_diff(Self::now().boot_unix_s) < MARGIN_S;
-        let list = || changes::list(path, self.unix_s.saturating_sub(MARGIN_S), stable);
-        (has_same_clock && changes::are_tracked(path)).then(list)?
-    }
-}
-
-/// The source's side of one pass.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Offer {
-    /// The start of this pass.
-    pub cursor: Cursor,
-    /// A link to the data. rsync would expand wildcards in its real path.
-    link: PathBuf,
-    is_directory: bool,
-    /// The disk usage, in the first pass.
-    size_bytes: u64,
-    /// The files whose content must be compared; `None` for all.
-    changed: Option<Vec<OsString>>,
-    markers: Vec<Marker>,
+/// The entries that may have changed since a cursor; `None` for all.
+pub(crate) fn changed(since: Cursor, path: &Path, stable: &changes::Directories) -> Option<changes::Changes> {
+    let has_same_clock = since.boot_unix_s.abs_diff(cursor().boot_unix_s) < MARGIN_S;
+    let list = || changes::list(path, since.unix_s.saturating_sub(MARGIN_S), stable);
+    (has_same_clock && changes::are_tracked(path)).then(list)?
 }
 
 /// The state of the data during a pass.
@@ -74,7 +51,7 @@ pub enum Pass {
 /// # Errors
 /// This machine does not have the current data.
 pub fn offer(source: &str, since: Option<Cursor>) -> Result<Offer> {
-    let (path, cursor) = (Place::current(source)?.path, Cursor::now());
+    let (path, cursor) = (Place::current(source)?.path, cursor());
     files::sync_filesystem(&path)?;
     let link = Path::new(RUNTIME_DIRECTORY)
         .join(proa_volume_model::source::fingerprint(source.as_bytes()) + ".link");
@@ -89,7 +66,7 @@ pub fn offer(source: &str, since: Option<Cursor>) -> Result<Offer> {
         Some(_) => &directories & &files::load(&record)?.unwrap_or_default(),
     };
     files::save(&record, &stable)?;
-    let changed = since.and_then(|it| it.changes(&path, &stable));
+    let changed = since.and_then(|it| changed(it, &path, &stable)).map(|it| it.files);
     let size_bytes = if since.is_none() { place::measure(&path) } else { 0 };
     Ok(Offer {
         cursor,
@@ -133,11 +110,18 @@ pub(crate) fn invalidate_all(
     .map_err(Error::file("update", data))
 }
 
-/// rsync with the options for an exact copy of a volume.
-pub(crate) fn rsync() -> Command {
+/// rsync with the options for an exact copy of files.
+pub(crate) fn exact_rsync() -> Command {
     let mut command = Command::new("rsync");
     command.args(["--archive", "--hard-links", "--acls", "--xattrs", "--sparse", "--numeric-ids"]);
-    command.args(["--inplace", "--delete", "--modify-window=-1", &format!("--exclude=/{PRIVATE_PATTERN}")]);
+    command.args(["--inplace", "--modify-window=-1"]);
+    command
+}
+
+/// rsync with the options for an exact copy of a volume.
+pub(crate) fn rsync() -> Command {
+    let mut command = exact_rsync();
+    command.args(["--delete", &format!("--exclude=/{PRIVATE_PATTERN}")]);
     command
 }
 

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use proa_volume_model::disk::{Fate, Verdict};
 use proa_volume_model::source::{self, Backing};
 use proa_volume_model::trash::{DELETED, Entry};
 
@@ -97,26 +96,10 @@ pub fn delete(source: &str) -> Result {
         return Err(Error::Invalid(format!("refusing to remove {source:?}: expected {expected}")));
     }
     // The disk may be full.
-    proa_docker_engine::admit(&["volume".to_owned(), "rm".to_owned()]);
+    proa_podman_executor::admit(&["volume".to_owned(), "rm".to_owned()]);
     let lock = markers::lock()?;
     discard(&lock, source, DELETED)?;
     markers::remove_below(&lock, source)
-}
-
-/// Sets the original aside after a move by the client of e98032c, and returns the path of its data.
-///
-/// # Errors
-/// It is in use.
-pub fn supersede(source: &str) -> Result<PathBuf> {
-    let place = Place::of(source)?;
-    place.check()?;
-    if source::is_host_path(source) || place.backing() != Backing::Local {
-        return Ok(place.path);
-    }
-    let generation = markers::read(source)?.identity.generation;
-    markers::apply(source, Verdict { fate: Fate::Trash, generation })?.map_or(Ok(()), Err)?;
-    let newest = list()?.into_iter().filter(|it| it.source == source).max_by_key(|it| it.removed_unix_s);
-    Ok(newest.map_or(place.path, |it| Path::new(&it.directory).join(DATA)))
 }
 
 /// Destroys an entry.

@@ -52,3 +52,8 @@ pub fn literal_pattern(path: &str) -> String {
 pub fn reserve_bytes(disk_bytes: u64) -> u64 {
     (disk_bytes / 10).min(2 << 30)
 }
+
+/// The free inodes that a backup leaves, of all on a disk.
+pub fn reserve_inodes(disk_inodes: u64) -> u64 {
+    (disk_inodes / 10).min(50_000)
+}

@@ -1,4 +1,7 @@
 //! A machine's report of its data, and the cluster's decisions that it has yet to record.
+//!
+//! Verdicts commit together with the pins, and wait in the report while the machine is down. Their generations
+//! come from store revisions, which keep growing through a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,6 +10,7 @@ pub mod inventory;
 pub mod location;
 pub mod marker;
 pub mod operation;
+pub mod pass;
 pub mod seed;
 pub mod source;
 pub mod trash;

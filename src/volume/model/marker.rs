@@ -1,4 +1,7 @@
 //! The durable record of one copy on its machine.
+//!
+//! It decides whether a container may use the copy, so a stale schedule cannot start one on old data. It outlasts
+//! data that has moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,9 @@
 //! stopped from [`Phase::Stopping`] to the end. Each machine also locks its copy on disk, so not even a stale
 //! schedule can start a writer. The last transaction moves the pins and queues the verdicts. Until then, a failure
 //! leaves the original data current.
+//!
+//! `proad worker` does the work, which fleetd's sandbox forbids. rsync runs over `proactl exec`, so it needs no
+//! port or credentials of its own.
 
 use std::collections::BTreeSet;
 

@@ -14,14 +14,11 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use proa_admin_model::inventory;
-use proa_etcd_client::{
-    Client, Error, Watch, WatchItem,
-    api::etcdserverpb::{PutRequest, RangeRequest},
-    identities, prefix_range,
-};
-use proa_fleet_daemon::store::Store;
+use proa_etcd_client::api::etcdserverpb::{PutRequest, RangeRequest};
+use proa_etcd_client::{Client, Error, Watch, WatchItem, identities, prefix_range};
 use proa_fleet_model::service::network::{Attachment, Network};
+use proa_fleet_registry::store::Store;
+use proa_machine_api::inventory;
 use proa_network_model::records::{self, Endpoint, Health, Service};
 use proa_update_engine::{locksmith, settings::Endpoints};
 use tokio::{
@@ -29,10 +26,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{
-    Result,
-    machine::{self, Machine},
-};
+use crate::Result;
+use crate::machine::{self, Machine};
 
 /// Of netd's check of the revision, of a revocation list's refresh, and of locksmithd's rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -75,7 +70,7 @@ pub async fn register(client: &Client, number: usize) -> Result {
         id: id.clone(),
         name: format!("proa-{id:.8}"),
         address: address.to_string(),
-        port: proa_admin_model::PORT,
+        port: proa_machine_api::PORT,
         ..inventory::Machine::default()
     };
     put(client, format!("{}{id}", inventory::PREFIX), &known).await?;

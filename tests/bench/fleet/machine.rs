@@ -10,11 +10,9 @@ use std::{
     time::Duration,
 };
 
-use proa_fleet_daemon::{
-    config::Config,
-    simulation::{self, Error, ServiceManager, UnitStatus},
-};
+use proa_fleet_daemon::simulation::{self, Error, ServiceManager, UnitStatus};
 use proa_fleet_model::service::container::STATUS_PULLED;
+use proa_fleet_registry::config::Config;
 use tokio::{
     sync::{Notify, mpsc},
     task::JoinSet,

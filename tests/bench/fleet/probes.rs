@@ -11,9 +11,9 @@ use std::{
 
 use futures_util::StreamExt;
 use proa_etcd_client::{Client, WatchItem, prefix_range};
-use proa_fleet_daemon::http;
 use proa_fleet_model::registry::PREFIX;
-use proa_net::tls::{Door, Pass};
+use proa_transport::http;
+use proa_transport::tls::{Door, Pass};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

@@ -20,7 +20,7 @@ const PROGRAMS: [(&str, &Program); 10] = [
     ("The machine API: proad", &proa_admin_daemon::settings::PROGRAM),
     ("Containers", &proa_docker_model::registries::PROGRAM),
     ("The store: etcd", &proa_etcd_server::settings::PROGRAM),
-    ("Units: fleetd", &proa_fleet_daemon::config::PROGRAM),
+    ("Units: fleetd", &proa_fleet_registry::config::PROGRAM),
     ("The service network: netd", &proa_network_daemon::config::PROGRAM),
     ("The firewall", &proa_network_daemon::firewall::settings::PROGRAM),
     ("Updates and reboots: update_engine and locksmithd", &proa_update_engine::settings::PROGRAM),

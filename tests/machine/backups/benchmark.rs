@@ -76,3 +76,22 @@ fn compare(size_mib: u32, rounds: u32) {
         machine.wait_for("! pgrep -x restic && rm -rf /srv/backups");
     }
 }
+
+#[test]
+#[ignore = "benchmark: make bench-backups"]
+fn with_many_idle_files() {
+    let Some(site) = Site::start(1) else { return };
+    let (operator, machine) = (&site.operator, &site.machines[0]);
+    let service = format!(
+        "{{{BASE}, command: sh -c 'while sleep 0.1; do date >/data/now; done', volumes: ['data:/data']}}"
+    );
+    operator.write("compose.yaml", &format!("name: shop\nservices: {{db: {service}}}\nvolumes: {{data: }}"));
+    operator.run("proactl backup target set $M1:/srv/backups; fleetctl up");
+    for (first, last) in [(1, 400), (401, 1000)] {
+        machine.ask(&format!(
+            "cd {VOLUME}; for name in $(seq {first} {last}); do mkdir $name; (cd $name; touch $(seq 1000)); done; sync; sleep 3"
+        ));
+        let (start, output) = (Instant::now(), operator.run("proactl backup run shop"));
+        println!("{last},000 files: {:.0} s; {output}", start.elapsed().as_secs_f64());
+    }
+}

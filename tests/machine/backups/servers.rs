@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use proa_test_support::namespaces::{GATEWAY, run};
 use proa_test_support::{etcd::wait_for, userland::Machine};
 
-use super::{SERVER, Site};
+use crate::site::{SERVER, Site};
 
 pub const SFTP: &str = "sftp:core@10.99.0.7:/srv/backups/prod";
 pub const S3: &str = "s3:https://10.99.0.254:9000/backups/prod";

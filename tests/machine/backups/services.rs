@@ -140,7 +140,8 @@ volumes: {{data: , init: , media: , busy: }}"
     });
     for signal in ["STOP", "KILL"] {
         let mut client = operator.command("proactl backup run shop-busy").spawn().unwrap();
-        machine.wait_for(&format!("{frozen} && systemctl kill --kill-whom=main --signal={signal} proad"));
+        machine
+            .wait_for(&format!("{frozen} && systemctl kill --kill-whom=main --signal={signal} proad-worker"));
         machine.wait_for(&format!("! {frozen}"));
         let ticks = machine.ask("wc -l </var/lib/containers/storage/volumes/shop_busy/_data/ticks");
         machine.wait_for(&format!(
@@ -149,10 +150,14 @@ volumes: {{data: , init: , media: , busy: }}"
         ));
         // systemd's watchdog would end a stopped daemon, and with it the freeze.
         assert_eq!(
-            machine.run("grep -q stopped /proc/$(systemctl show -P MainPID proad)/status").status.success(),
+            machine
+                .run("grep -q stopped /proc/$(systemctl show -P MainPID proad-worker)/status")
+                .status
+                .success(),
             signal == "STOP"
         );
-        machine.run("systemctl kill --signal=CONT proad");
+        operator.run("proactl status; proactl logs -m $M1 -n 1 -u proad-worker; proactl exec -m $M1 true");
+        machine.run("systemctl kill --signal=CONT proad-worker");
         assert!(!client.wait().unwrap().success());
     }
     machine.ask("umount --lazy /usr/bin/rsync");

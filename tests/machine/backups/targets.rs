@@ -1,6 +1,6 @@
 //! Targets that fail, power cuts, key rotations, and the loss of all machines.
 
-use proa_test_support::prerequisites::skip;
+use proa_test_support::{prerequisites::skip, released};
 
 use super::servers::{S3, S3_KEY, S3Server, SFTP, has_s3_server, start_sftp};
 use super::{BASE, Site};
@@ -65,12 +65,14 @@ fn survive_the_loss_of_everything(site: &mut Site, (variables, target): (&str, &
         &format!("proactl backup restore -y --settings {old_name} --to $M1 --time $(cat time)"),
         "+ update.group=restored",
     );
+    operator.expect_error("proactl backup run", "belongs to another cluster");
+    operator.run("proactl backup target set --take-over");
     operator.expect("proactl backup run", "Saved shop_data");
 }
 
 #[test]
 fn an_sftp_target_survives_faults_and_brings_back_a_destroyed_cluster() {
-    let Some(mut site) = Site::start(1) else { return };
+    let Some(mut site) = Site::start_on_lossy_disks(1) else { return };
     let server = start_sftp(&site);
     let operator = &site.operator;
     let set = format!("proactl backup target set {SFTP}");
@@ -140,10 +142,22 @@ fn an_sftp_target_survives_faults_and_brings_back_a_destroyed_cluster() {
     operator.run(&format!("proactl backup restore -y shop-db --time '{first}'"));
     assert!(!operator.run("proactl doctor || :").contains("[failed-backup]"));
 
+    server.write("/root/key.txt", std::fs::read(site.operator.home.join("key.txt")).unwrap());
+    server.ask(
+        "cd; restic --no-lock -r /srv/backups/prod/cluster -p key.txt dump latest password >old-password",
+    );
     survive_the_loss_of_everything(&mut site, ("", &format!("{SFTP} --ssh-key backup-key")));
+    // restic's status for a wrong password. One generation is the rotation's, and one the new cluster's.
+    let open = "cd; for it in /srv/backups/prod/keys/*/{cluster,volumes/shop_data}; do for file in key.txt old-password; do
+                restic --no-lock -r $it -p $file cat config &>/dev/null || echo -n $?,; done; done";
+    assert_eq!(server.ask(open), "12,".repeat(6));
     server.write("/root/key.txt", std::fs::read(site.operator.home.join("new-cluster.txt")).unwrap());
-    let plain =
-        proa_test_support::page::script("docs/backups.md", "restic -r", &[("$TARGET", "/srv/backups/prod")]);
+    let name = server.ask("ls -t /srv/backups/prod/keys | head -n 1");
+    let plain = proa_test_support::page::script(
+        "docs/backups.md",
+        "restic -r",
+        &[("$TARGET", &format!("/srv/backups/prod/keys/{}", name.trim()))],
+    );
     assert_eq!(server.ask(&format!("set -e; cd; {{ {plain}\n}} >&2; cat restored/data/rows")), "first\n");
 }
 
@@ -172,4 +186,29 @@ fn an_s3_target_brings_back_three_destroyed_machines() {
     std::fs::rename(site.place.path("s3-kept"), site.place.path("s3")).unwrap();
     let _server = S3Server::start(&site);
     survive_the_loss_of_everything(&mut site, (S3_KEY, &format!("{S3} --ca-file ca.pem")));
+}
+
+#[test]
+fn a_target_of_the_last_release_restores_a_cluster() {
+    let Some(archive) = released::sample(released::LATEST, "target.tar.zst") else { return };
+    let Some(site) = Site::start(1) else { return };
+    let (server, operator) = (start_sftp(&site), &site.operator);
+    operator.run(&format!(
+        "mkdir old; tar -C old -xf '{}'; cp -r old/target '{}'",
+        archive.display(),
+        server.host_path("/srv/backups/prod").display()
+    ));
+    server.ask("chown -R core /srv/backups");
+    let restore = format!(
+        "proactl backup restore --cluster --from {SFTP} --ssh-key backup-key --key-file old/key.txt --yes"
+    );
+    operator.expect(
+        &format!("proactl backup history shop --from {SFTP} --ssh-key backup-key --key-file old/key.txt"),
+        "shop_data",
+    );
+    operator.expect(&format!("{restore} --take-over"), "this cluster's key opens them");
+    operator.wait_for("fleetctl exec shop-db sh -c 'cat /data/*'", &["sample-358"]);
+    operator.expect("fleetctl secret list", "sample");
+    operator.run("proactl backup run; proactl backup check");
+    assert!(operator.run("proactl backup history shop_data").matches("shop_data").count() > 1);
 }

@@ -1,6 +1,5 @@
 //! Stateful services, and the PostgreSQL example with Debian's Patroni.
 
 mod namespaces;
-mod postgres;
-mod qemu;
+pub mod postgres;
 mod replicas;

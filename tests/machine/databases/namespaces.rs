@@ -118,7 +118,7 @@ fn destroy_and_replace(database: &mut Postgres) -> Option<usize> {
     let Cluster { machines, place } = &mut database.machines;
     machines.push(Machine::start(&place.network, 4, &place.path(""), parameters.trim(), Some(&key)));
     database.wait_for(3, "systemctl is-active docker");
-    database.prepare(3);
+    database.prepare(&[3]);
     database.members.push(3);
     database.wait_for(
         database.members[0],
@@ -142,7 +142,7 @@ fn postgresql_loses_no_commit_in_a_deployment_a_reboot_and_a_power_cut() {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=databases"]
+#[ignore = "benchmark: make bench STAGES=databases"]
 fn postgresql_pauses_only_briefly_in_every_event() {
     let Some(database) = &mut start() else { return };
     database.run(&script("docs/databases.md", "patronictl list", &[]));

@@ -39,7 +39,7 @@ impl<M: Machines> Database<M> {
             acknowledged: BTreeSet::new(),
             start: Instant::now(),
         };
-        (0..3).for_each(|index| database.prepare(index));
+        database.prepare(&[0, 1, 2]);
         let block = script(
             "docs/databases.md",
             "fleetctl secret set",
@@ -51,15 +51,18 @@ impl<M: Machines> Database<M> {
         database
     }
 
-    /// Gives a machine the image and the project.
-    pub fn prepare(&self, index: usize) {
+    /// Gives machines the image and the project, all at the same time.
+    pub fn prepare(&self, indexes: &[usize]) {
         let containerfile = fs::read_to_string(format!("{EXAMPLE}/Containerfile")).unwrap();
         let settings = containerfile.lines().filter(|it| it.starts_with("USER ") || it.starts_with("ENV "));
         let changes: String = settings.map(|it| format!(" --change '{it}'")).collect();
         let send = |path: &Path, line: &str| {
-            let output =
-                self.machines.command(index, line).stdin(File::open(path).unwrap()).output().unwrap();
-            assert!(output.status.success(), "{line}: {output:?}");
+            let start = |index: &usize| {
+                self.machines.command(*index, line).stdin(File::open(path).unwrap()).spawn().unwrap()
+            };
+            for mut child in Vec::from_iter(indexes.iter().map(start)) {
+                assert!(child.wait().unwrap().success(), "{line}");
+            }
         };
         send(self.image.path(), &format!("docker import{changes} - patroni"));
         let (example, own) = (["compose.yaml", "patroni.yml"], ["compose.override.yaml", "client.py"]);
@@ -100,15 +103,9 @@ impl<M: Machines> Database<M> {
     /// Repeats a command on a machine until it succeeds.
     #[track_caller]
     pub fn wait_for(&self, index: usize, line: &str) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.attempt(index, line) {
-                Ok(text) => return text,
-                Err(text) => {
-                    assert!(Instant::now() < deadline, "timed out: {line}\n{text}\n{}", self.report())
-                }
-            }
-            std::thread::sleep(Duration::from_secs(1));
+        match proa_test_support::wait::retry(TIMEOUT, Duration::from_secs(1), || self.attempt(index, line)) {
+            Ok(text) => text,
+            Err(text) => panic!("timed out: {line}\n{text}\n{}", self.report()),
         }
     }
 

@@ -1,8 +1,6 @@
 //! The commands for single stateful replicas, and the last release.
 
-use proa_test_support::namespaces::run;
 use proa_test_support::userland::{Cluster, Machine};
-use proa_test_support::{place::Place, released};
 
 use crate::services::expect;
 
@@ -30,7 +28,7 @@ fn deploy(cluster: &Cluster) -> &Machine {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=databases"]
+#[ignore = "long: make prove STAGES=services"]
 fn one_replica_is_moved_exported_replaced_and_deleted() {
     // The store keeps its quorum without the machines of both replicas.
     let Some(cluster) = Cluster::start(5, "") else { return };
@@ -59,35 +57,4 @@ fn one_replica_is_moved_exported_replaced_and_deleted() {
     expect(machine, &format!("proactl volume import -y /srv/export && {READ}"), 0, &["db-2 kept db-2"]);
     machine.ask("fleetctl scale shop-db=1 && fleetctl down -y --volumes shop-db");
     machine.wait_for("! fleetctl list-volumes | grep -v old-copy | grep -e data- -e files");
-}
-
-#[test]
-#[ignore = "long: make prove STAGES=databases"]
-fn the_last_release_keeps_replicas_running_and_does_not_change_them() {
-    let Some(image) = released::latest_in_namespaces() else { return };
-    let (mut cluster, image) =
-        (Cluster::start_in(Place::new(3), 2, "network.range=10.212.0.0/14"), image.path().display());
-    deploy(&cluster).ask("cp /usr/bin/proa /srv/proa");
-    let switch = |cluster: &mut Cluster, command: &str| {
-        cluster.machines.iter_mut().for_each(Machine::power_cut);
-        run(&format!(
-            "cd '{}'; for n in 1 2; do {command} machine$n/proa; done",
-            cluster.place.path("").display()
-        ));
-        cluster.machines.iter_mut().for_each(|it| it.boot(&cluster.place.network));
-        cluster.wait_until_ready();
-    };
-    let units = "fleetctl list-units --no-legend --fields=unit,machine,sub";
-    let before = cluster.machines[0].ask(units);
-
-    switch(&mut cluster, &format!("ln -s '{image}/init'"));
-    let machine = &cluster.machines[0];
-    assert_eq!(machine.wait_for(&format!("[ $({units} | grep -c running) = 2 ] && {units}")), before);
-    expect(machine, "/srv/proa fleetctl up /shop", 1, &["does not support stateful services"]);
-
-    switch(&mut cluster, "rm");
-    let machine = &cluster.machines[0];
-    machine.wait_for(&format!("{READ} | grep 'db-2 kept db-2'"));
-    expect(machine, "fleetctl up /shop", 0, &["shop-db: unchanged"]);
-    assert_eq!(machine.ask(units), before);
 }

@@ -6,7 +6,7 @@ use proa_test_support::page::script;
 use proa_test_support::webhook::{HEARTBEAT, URL, Webhook};
 
 use crate::backups::servers::{SFTP, start_sftp};
-use crate::backups::{BASE, Site};
+use crate::{backups::BASE, site::Site};
 
 fn subscribe(site: &Site) -> Webhook {
     let webhook = Webhook::start();

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::load_base;
-use crate::backups::Site;
+use crate::site::Site;
 
 const ROUNDS: usize = 5;
 const MAX_RATIO: f64 = 1.5;

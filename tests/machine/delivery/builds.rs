@@ -5,8 +5,8 @@ use proa_test_support::registry::{ADDRESS, Registry};
 use proa_test_support::traffic;
 
 use super::{BASE_BYTES, load_base};
-use crate::backups::Site;
 use crate::backups::servers::{SFTP, start_sftp};
+use crate::site::Site;
 
 const TOKEN: &str = "npm_Zx81secret";
 const PROJECT: &str = r#"
@@ -106,6 +106,12 @@ fn an_edit_reaches_all_replicas_and_outlives_the_machine_that_built_it() {
     println!("the edit moved {moved} bytes between machines; the first deployment moved {before}");
     assert!(before > 2 * BASE_BYTES && (1..100_000).contains(&moved));
     operator.expect(&script("docs/builds.md", "fleetctl image list", &[]), "shop-web");
+
+    // The first endpoint responds, but cannot do the work.
+    site.machines[0].ask("systemctl stop proad-worker");
+    operator.run("echo unused >web/index.html; fleetctl build web");
+    operator.expect_error("proactl backup history", "no backup target");
+    site.machines[0].ask("systemctl start proad-worker");
 
     site.machines[builder].power_cut();
     let (operator, survivor) = (&site.operator, format!("10.99.0.{}:8080", (builder + 1) % 3 + 1));

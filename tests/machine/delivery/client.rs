@@ -2,7 +2,7 @@
 
 use proa_test_support::{demo, etcd::proa};
 
-use crate::backups::Site;
+use crate::site::Site;
 
 #[test]
 fn the_client_deploys_the_demo() {

@@ -34,6 +34,22 @@ fn builds_that_loop_or_fill_the_disk_harm_no_service() {
     machine.write("/root/bad/Dockerfile", "FROM bb\nRUN sleep 4321");
     machine.ask("cd /root/bad; fleetctl up >/dev/null 2>&1 & until pgrep -fx 'sleep 4321'; do sleep 0.2; done; kill -9 $!");
     machine.wait_for("! systemctl -q is-active proa-build && ! pgrep -fx 'sleep 4321' && [ $(docker ps -aq --external | wc -l) = 1 ]");
+    // The worker's death ends the build, and leaves the rest of the API alone.
+    let kill = "until pgrep -fx 'sleep 4321'; do sleep 0.2; done; systemctl kill --kill-whom=main --signal=KILL proad-worker";
+    let proad = machine.ask("systemctl show -P MainPID proad");
+    expect(
+        machine,
+        &format!(
+            "cd /root/bad; ({kill}; proactl exec --all echo alive) & fleetctl up; status=$?; wait; exit $status"
+        ),
+        1,
+        &["alive", "nothing was changed"],
+    );
+    machine.wait_for("! systemctl -q is-active proa-build && ! pgrep -fx 'sleep 4321' && [ $(docker ps -aq --external | wc -l) = 1 ]");
+    assert_eq!(
+        machine.ask("proactl logs -n 1 -u proad-worker >/dev/null && systemctl show -P MainPID proad"),
+        proad
+    );
     assert!(used_mib() < before + 30, "{} MiB are used, and {before} were", used_mib());
     expect(machine, "fleetctl exec shop-db ls /tmp/full", 1, &["No such file"]);
     assert!(

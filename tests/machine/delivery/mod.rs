@@ -7,7 +7,7 @@ mod client;
 mod limits;
 mod verbs;
 
-use crate::backups::Site;
+use crate::site::Site;
 
 /// The size of the base image's second layer.
 const BASE_BYTES: u64 = 8 << 20;

@@ -2,7 +2,7 @@
 
 use proa_test_support::{page::script, requests};
 
-use crate::backups::{BASE, Site};
+use crate::{backups::BASE, site::Site};
 
 fn write_project(site: &Site) {
     let file = format!(

@@ -1,13 +1,11 @@
 //! Three encrypted machines with 512 MiB, of which the third has no TPM.
 
-use proa_test_support::page::script;
+use proa_test_support::demo::visits;
 use proa_test_support::prerequisites::image_dir;
-use proa_test_support::publisher::{Publisher, make_slot};
-use proa_test_support::webhook::{URL, Webhook};
+use proa_test_support::publisher::make_slot;
 
 use super::{Host, Server, TANG, opens, search};
-use crate::unattended::site::{CDROM, Site};
-use crate::unattended::{INSTALLED, journey::visits};
+use crate::unattended::site::Site;
 
 fn power_on(site: &Site, number: usize) -> Host {
     Host::power_on(site, number, number < 3, "")
@@ -16,35 +14,6 @@ fn power_on(site: &Site, number: usize) -> Host {
 fn visit(site: &Site) -> usize {
     visits(&site.operator.wait_for("curl -sm 20 10.99.0.1:8080 | grep 'Visits: [0-9]'", &["Visits: "]))
         .unwrap()
-}
-
-#[test]
-#[ignore = "long: make prove STAGES=encryption"]
-fn a_cluster_installs_updates_and_rolls_back_with_nothing_typed() {
-    let settings = "--set update.good-after=5s --set update.lock-interval=2s --set update.server=http://127.0.0.1:2388/v1/update/";
-    let init =
-        script("docs/encryption.md", "proactl init", &[("proactl init prod", ""), ("build/media", "media")]);
-    let Some(site) = Site::start(&format!("{settings} --tang {TANG} {init}")) else { return };
-    let (operator, _tang, webhook) = (&site.operator, Server::tang(&site), Webhook::start());
-    operator.run("truncate -s 4G 1.disk 2.disk 3.disk");
-    let cd = CDROM.replace("FILE", "HOME/prod/proa.iso") + " -boot order=cd";
-    let hosts = [1, 2, 3].map(|number| Host::power_on(&site, number, number < 3, &cd));
-    Publisher::start(&operator.home).make(&image_dir(), "1000.0.1", None);
-    hosts.iter().for_each(|host| drop(host.hear(INSTALLED)));
-    site.run_application();
-    let before = visit(&site);
-    operator.wait_for("proactl disk encryption", &[&format!(" tpm,{TANG}"), &format!("  {TANG}")]);
-
-    webhook.expect(&["firing test"], || {
-        drop(operator.run(&format!("proactl alert set {URL}; proactl alert test")))
-    });
-    operator.expect("proactl update publish --yes 1000.0.1", "[3/3]");
-    operator.expect("proactl update status", "3 of 3 machines run 1000.0.1");
-    operator.expect("proactl alert status", "Sender: ");
-    assert_eq!(webhook.problems(), ["firing test"], "an OS update sends no alert");
-    operator.run("proactl alert remove");
-    operator.expect("proactl update rollback --all | grep -c 'now running 0[.]'", "3");
-    assert!(visit(&site) > before);
 }
 
 #[test]

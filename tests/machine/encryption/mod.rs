@@ -1,6 +1,7 @@
 //! Encrypted machines in QEMU, with swtpm and Debian's Tang server.
 
 mod cluster;
+mod installation;
 mod power_cuts;
 mod powered;
 mod recovery;
@@ -16,7 +17,7 @@ use proa_test_support::console::{DRIVE_OPTIONS, Machine};
 
 use crate::unattended::site::Site;
 
-const TANG: &str = "http://10.99.0.254:7500";
+pub const TANG: &str = "http://10.99.0.254:7500";
 /// The start of the state partition.
 const STATE_MIB: u64 = 1281;
 /// A secret, a volume's content, a log entry and a data disk's content.
@@ -27,7 +28,7 @@ mounts: [[/dev/vdb, /srv/data]]
 ";
 
 /// A process that is killed when this is dropped.
-struct Server(Child);
+pub struct Server(Child);
 
 impl Server {
     fn start(site: &Site, script: &str) -> Self {
@@ -35,7 +36,7 @@ impl Server {
     }
 
     /// Starts Tang, with the same keys each time.
-    fn tang(site: &Site) -> Self {
+    pub fn tang(site: &Site) -> Self {
         site.operator.run("[ -d tang ] || { mkdir tang; /usr/libexec/tangd-keygen tang; }");
         let server =
             Self::start(site, "exec socat TCP-LISTEN:7500,reuseaddr,fork 'EXEC:/usr/libexec/tangd tang'");
@@ -52,7 +53,7 @@ impl Drop for Server {
 }
 
 /// A virtual machine with its TPM. Dropping it cuts the power of both.
-struct Host(Machine, #[expect(dead_code, reason = "it runs until it is dropped")] Option<Server>);
+pub struct Host(Machine, #[expect(dead_code, reason = "it runs until it is dropped")] Option<Server>);
 
 impl Host {
     /// The TPM's state is in the directory `NUMBER.tpm`, and a data disk may be in `NUMBER.data`.
@@ -64,6 +65,12 @@ impl Host {
         let arguments =
             format!("{} {} {arguments}", tpm_arguments.unwrap_or_default(), data.unwrap_or_default());
         Self(site.power_on(number, "raw", &arguments), tpm)
+    }
+
+    /// Boots a machine without a data disk as [`Site::boot_directly`] does.
+    pub fn boot_directly(site: &Site, number: usize, has_tpm: bool) -> Self {
+        let (tpm, arguments) = has_tpm.then(|| start_tpm(site, number)).unzip();
+        Self(site.boot_directly(number, "raw", &arguments.unwrap_or_default()), tpm)
     }
 
     /// Waits until the console shows that the machine is locked for this reason, and returns its fingerprint.

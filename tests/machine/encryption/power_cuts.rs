@@ -24,7 +24,7 @@ const STEPS: [(&str, u64); CUTS] = [
 ];
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-power-cuts"]
+#[ignore = "long: make nightly STAGES=encryption"]
 fn ten_cuts_during_the_first_boot_lose_no_key() {
     let Some(site) = single_site("--encrypt") else { return };
     let mut random = seeded();
@@ -49,7 +49,7 @@ fn ten_cuts_during_the_first_boot_lose_no_key() {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-power-cuts"]
+#[ignore = "long: make nightly STAGES=encryption"]
 fn ten_cuts_during_key_rotations_leave_a_disk_that_the_machines_key_unlocks() {
     let Some(site) = single_site("--encrypt") else { return };
     let (operator, mut random, mut machine) = (&site.operator, seeded(), Powered::on(&site));

@@ -21,7 +21,7 @@ fn installed() -> Option<Site> {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-recovery"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn the_disks_open_in_other_machines_and_the_search_finds_everything_on_an_unencrypted_one() {
     let Some(site) = installed() else { return };
     let operator = &site.operator;
@@ -68,7 +68,7 @@ fn the_disks_open_in_other_machines_and_the_search_finds_everything_on_an_unencr
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-recovery"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn no_release_or_repair_harms_a_disk_that_it_cannot_unlock() {
     let Some(site) = installed() else { return };
     let operator = &site.operator;
@@ -77,7 +77,7 @@ fn no_release_or_repair_harms_a_disk_that_it_cannot_unlock() {
     };
     let checksum =
         || operator.run(&format!("tail -c +{} 1.disk | head -c 1300M | cksum", (STATE_MIB << 20) + 1));
-    if let Some(image) = released::unpack(released::LATEST) {
+    if let Some(image) = released::unpack(released::FIRST_WITH_SERVICES) {
         operator.run(&format!(
             "image={}/proa.img; sectors() {{ cgpt show -i 3 $1 $image; }}
              dd if=$image of=released bs=1M iflag=skip_bytes,count_bytes skip=$(($(sectors -b) * 512)) count=$(($(sectors -s) * 512))",
@@ -110,7 +110,7 @@ fn no_release_or_repair_harms_a_disk_that_it_cannot_unlock() {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-recovery"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn a_wrong_address_does_not_keep_a_machine_from_its_tang_server() {
     let Some(site) = single_site(&format!("--tang {TANG}")) else { return };
     let (operator, _tang, host) = (&site.operator, Server::tang(&site), Host::power_on(&site, 1, false, ""));

@@ -6,7 +6,7 @@ use super::{Host, Server, TANG, on_machine, search, wait_until_healthy};
 use crate::unattended::site::Site;
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-recovery"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn tang_unlocks_the_disk_and_the_console_does_while_it_is_down() {
     let Some(site) = Site::start(&format!("--size 1 --tang {TANG}")) else { return };
     let operator = &site.operator;

@@ -1,5 +1,7 @@
 //! Power cuts that tear a write to a LUKS2 header. A cut at a random time almost never does, because cryptsetup
 //! flushes each write at once.
+//!
+//! Each path is cut once, in a flush that the seed selects. With `PROA_EVERY_FLUSH=1`, it is cut in every flush.
 
 use std::ops::Range;
 
@@ -17,16 +19,22 @@ const HEADERS: [Range<u64>; 2] = [STATE_MIB << 20..(STATE_MIB + 16) << 20, 0..16
 /// Every change that adds a keyslot writes it, and then each copy of the metadata.
 const MIN_FLUSHES: u32 = 3;
 
-/// Each boot completes one flush more than the one before, until the machine is provisioned.
+/// For each cut, the number of flushes that complete before it. A path that has no more flushes ends the cuts.
+fn cuts(random: &mut fastrand::Rng) -> Range<u32> {
+    let flushes = random.u32(..MIN_FLUSHES);
+    if std::env::var_os("PROA_EVERY_FLUSH").is_some() { 0..u32::MAX } else { flushes..flushes + 1 }
+}
+
 #[test]
-#[ignore = "long: make prove STAGES=torn-headers-boot"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn the_first_boot_recovers() {
     let Some(site) = single_site("--encrypt") else { return };
-    let (mut random, mut flushes) = (seeded(), [0; 2]);
+    let mut random = seeded();
+    let mut left = [(); 2].map(|()| cuts(&mut random));
     let machine = loop {
         let machine = Powered::on(&site);
-        for (index, disk) in machine.disks.iter().enumerate() {
-            disk.stall_after(flushes[index], HEADERS[index].clone());
+        for (index, disk) in machine.disks.iter().enumerate().filter(|(index, _)| !left[*index].is_empty()) {
+            disk.stall_after(left[index].start, HEADERS[index].clone());
         }
         let stalled = wait_within(2 * PATIENCE, "a stalled disk or a healthy machine", || {
             let stalled = machine.disks.iter().position(ForgetfulDisk::is_stalled);
@@ -35,11 +43,10 @@ fn the_first_boot_recovers() {
             (stalled.is_some() || is_healthy()).then_some(stalled)
         });
         let Some(index) = stalled else { break machine };
-        println!("disk {index} stalled after {} flushes", flushes[index]);
-        flushes[index] += 1;
+        println!("disk {index} stalled after {} flushes", left[index].next().unwrap());
         machine.cut(&mut random);
     };
-    assert!(flushes.iter().all(|it| *it >= MIN_FLUSHES), "{flushes:?}");
+    assert!(left.iter().all(|it| it.is_empty() || it.start >= MIN_FLUSHES), "too few flushes: {left:?}");
     write_markers(&site);
     machine.cut(&mut random);
     let machine = Powered::on(&site);
@@ -51,26 +58,26 @@ fn the_first_boot_recovers() {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=torn-headers-rotation"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn a_rotation_recovers_the_system_disk() {
     tear_each_write_of_a_rotation(0);
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=torn-headers-rotation"]
+#[ignore = "long: make prove STAGES=encryption"]
 fn a_rotation_recovers_the_data_disk() {
     tear_each_write_of_a_rotation(1);
 }
 
-/// Each round interrupts a new rotation one flush later, and completes it after the reboot.
+/// Each round interrupts a new rotation, and completes it after the reboot.
 fn tear_each_write_of_a_rotation(index: usize) {
     let Some(site) = single_site("--encrypt") else { return };
     let (operator, mut random, mut machine) = (&site.operator, seeded(), Powered::on(&site));
     wait_until_healthy(&site);
     write_markers(&site);
     operator.run("cp prod/key.txt 0-key.txt");
-    for flushes in 0.. {
-        let [old, new] = [flushes, flushes + 1].map(|it| format!("{it}-key.txt"));
+    for (round, flushes) in cuts(&mut random).enumerate() {
+        let [old, new] = [round, round + 1].map(|it| format!("{it}-key.txt"));
         let rotate = format!("proactl key rotate --yes --key-file {new}");
         machine.disks[index].stall_after(flushes, HEADERS[index].clone());
         let mut rotation = Server::start(&site, &format!("exec {rotate}"));

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use proa_test_support::{etcd::wait_for, traffic, userland::Machine};
 
-const COMPOSE: &str = include_str!("compose.yaml");
+pub const COMPOSE: &str = include_str!("compose.yaml");
 /// The value of the secret `page`, which is the template of the application's response.
-const PAGE: &str = "confidential page, version %[env(VERSION)], client %[src], replica %[dst]";
-const DAEMONS: &str = "etcd fleetd netd netd-dns netd-proxy locksmithd";
+pub const PAGE: &str = "confidential page, version %[env(VERSION)], client %[src], replica %[dst]";
+pub const DAEMONS: &str = "etcd fleetd netd netd-dns netd-proxy locksmithd";
 
 fn deploy(machine: &Machine, variables: &str) {
     machine.write("/shop/compose.yaml", COMPOSE);
@@ -28,7 +28,7 @@ fn deploy(machine: &Machine, variables: &str) {
     ));
 }
 
-fn wait_for_pages(addresses: &[&str]) {
+pub fn wait_for_pages(addresses: &[&str]) {
     addresses.iter().for_each(|address| drop(wait_for(address, || traffic::get(address).ok())));
 }
 

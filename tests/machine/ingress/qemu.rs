@@ -4,7 +4,6 @@ use std::{
     fs,
     net::{TcpListener, UdpSocket},
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    path::Path,
     thread,
     time::{Duration, Instant},
 };
@@ -15,28 +14,24 @@ use proa_qemu::{
     router::{FLOATING_IP, Router},
 };
 use proa_test_support::{
-    machines::{Bench, version},
+    machines::Bench,
     prerequisites::{has_image, image_dir},
-    publisher::Publisher,
     traffic::{self, without_failures},
 };
 
-use super::{COMPOSE, DAEMONS, PAGE, survive_power_cut, wait_for_pages};
+use super::{COMPOSE, PAGE, survive_power_cut, wait_for_pages};
 
 /// Boots the machines, deploys the application, and runs `test` with the addresses of its port and its route.
-fn with_application(
-    parameters: &str,
-    prepare: impl FnOnce(&Publisher, &Path),
-    test: impl FnOnce(&mut Bench, &[&str]),
-) {
+fn with_application(test: impl FnOnce(&mut Bench, &[&str])) {
     if !has_image() {
         return;
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     registry::serve(&listener, &image_dir().join("demo-images")).unwrap();
     let mirror = ([10, 0, 2, 2], listener.local_addr().unwrap().port()).into();
-    let parameters = format!("network.floating-ip={FLOATING_IP} update.boot-deadline=240s {parameters}");
-    let mut bench = Bench::boot_with(3, &registry::with_mirror(&parameters, mirror), prepare);
+    let parameters =
+        format!("network.floating-ip={FLOATING_IP} update.poll-interval=1h update.lock-interval=30s");
+    let mut bench = Bench::boot_with(3, &registry::with_mirror(&parameters, mirror), |_, _| {});
     let ports = free_ports(2).unwrap();
     let _router = Router::start(bench.cluster.hub(), &[(ports[0], 8080), (ports[1], 80)]).unwrap();
     bench.wait_for("three machines", || {
@@ -128,62 +123,22 @@ fn assert_encrypted(bench: &Bench) {
 #[test]
 #[ignore = "long: make prove"]
 fn deployments_lose_no_request_and_a_power_cut_only_those_of_a_few_seconds() {
-    with_application(
-        "update.poll-interval=1h update.lock-interval=30s",
-        |_, _| {},
-        |bench, addresses| {
-            without_failures("deploy, failed deploy, secret change, scale", addresses, || {
-                assert_encrypted(bench);
-                up(bench, "VERSION=2").unwrap();
-                up(bench, "VERSION=3\nFLAG=-no-such-flag").unwrap_err();
-                with_file(bench, "secret set page", "page", "changed %[env(VERSION)]").unwrap();
-                assert_eq!(traffic::get(addresses[1]).unwrap(), "changed 2");
-                for count in ["shop-web=3", "shop-web=2"] {
-                    bench.fleet(0).ask(&["scale", count]).unwrap();
-                }
-            });
-            let consoles = on_all_machines(bench, "status", "netd status");
-            let holder = consoles
-                .iter()
-                .position(|text| text.contains(&format!("{FLOATING_IP}: on this machine")))
-                .unwrap();
-            survive_power_cut(addresses, Duration::from_secs(10), || {
-                bench.cluster.machines[holder].power_off()
-            });
-        },
-    );
-}
-
-#[test]
-#[ignore = "long: make prove"]
-fn an_os_update_and_outages_of_the_daemons_lose_no_request() {
-    let new = version(1);
-    with_application(
-        "update.poll-interval=15s update.lock-interval=5s",
-        |publisher, image| publisher.make(image, &new, None),
-        |bench, addresses| {
-            without_failures("OS update of all machines", addresses, || {
-                bench.publisher.offer(&new);
-                for count in 1..=3 {
-                    bench.wait_for_table(&format!("{count} of 3 are updated"), |seen| {
-                        seen.iter().filter(|it| it.version == new && it.status == "complete").count() >= count
-                    });
-                }
-            });
-            without_failures("no store for 2 minutes, restart of each daemon", addresses, || {
-                on_all_machines(
-                    bench,
-                    "outage",
-                    "sleep 20; systemctl stop etcd; sleep 120; systemctl start etcd; sleep 40",
-                );
-                on_all_machines(
-                    bench,
-                    "restart",
-                    &format!(
-                        "sleep 10; for unit in {DAEMONS} update-engine; do systemctl restart $$unit; done"
-                    ),
-                );
-            });
-        },
-    );
+    with_application(|bench, addresses| {
+        without_failures("deploy, failed deploy, secret change, scale", addresses, || {
+            assert_encrypted(bench);
+            up(bench, "VERSION=2").unwrap();
+            up(bench, "VERSION=3\nFLAG=-no-such-flag").unwrap_err();
+            with_file(bench, "secret set page", "page", "changed %[env(VERSION)]").unwrap();
+            assert_eq!(traffic::get(addresses[1]).unwrap(), "changed 2");
+            for count in ["shop-web=3", "shop-web=2"] {
+                bench.fleet(0).ask(&["scale", count]).unwrap();
+            }
+        });
+        let consoles = on_all_machines(bench, "status", "netd status");
+        let holder = consoles
+            .iter()
+            .position(|text| text.contains(&format!("{FLOATING_IP}: on this machine")))
+            .unwrap();
+        survive_power_cut(addresses, Duration::from_secs(10), || bench.cluster.machines[holder].power_off());
+    });
 }

@@ -1,4 +1,4 @@
-//! A slot with a bad kernel gives way to the other slot.
+//! A slot with a bad kernel or a bad userland gives way to the other slot.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -18,7 +18,7 @@ fn check(image: &Path, release: &str, flags: SlotFlags, damage: fn(&mut [u8]), m
     make_slot(&image_dir(), "999.0.0", Some(release), &directory.join("slot"));
     let mut slot = fs::read(directory.join("slot")).unwrap();
     damage(&mut slot);
-    let disk = stick(&image, directory, "");
+    let disk = stick(&image, directory, "etcd.discovery=lan://test?size=1 update.boot-deadline=45s\n");
     let mut slots = Slots::find(Disk::open(&disk, 512).unwrap()).unwrap().unwrap();
     let (offset, _) = slots.disk().extent(slots.partition(1));
     File::options().write(true).open(&disk).unwrap().write_all_at(&slot, offset).unwrap();
@@ -43,6 +43,7 @@ fn corrupt_kernel(slot: &mut [u8]) {
 fn check_all(image: &Path) {
     let (staged, proven) = (SlotFlags::new(2, 1, false), SlotFlags::new(2, 0, true));
     check(image, "kernel-panic", staged, |_| {}, &["starting kernel", "Kernel panic", "Rebooting in 10"]);
+    check(image, "kernel-crash", staged, |_| {}, &["starting kernel"]);
     check(image, "kernel-hang", staged, |_| {}, &["starting kernel", "Waiting for root device"]);
     check(image, "kernel-invalid", proven, |_| {}, &["cannot load the slot's kernel"]);
     check(image, "kernel-other", proven, corrupt_kernel, &["kernel/vmlinuz: Input/output error"]);
@@ -61,4 +62,12 @@ fn a_new_installation_survives_a_kernel_that_panics_hangs_or_is_damaged() {
 fn a_released_installation_survives_a_kernel_that_panics_hangs_or_is_damaged() {
     let Some(image) = released::unpack(released::LATEST) else { return };
     check_all(image.path());
+}
+
+#[test]
+#[ignore = "long: make prove STAGES=rollbacks"]
+fn a_release_whose_store_does_not_start_gives_way() {
+    if has_image() {
+        check(&image_dir(), "store-dead", SlotFlags::new(2, 1, false), |_| {}, &["init: ready after"]);
+    }
 }

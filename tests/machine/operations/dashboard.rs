@@ -8,7 +8,8 @@ use base64::prelude::*;
 use proa_test_support::{browser::Browser, etcd::wait_for, namespaces::run, operator::Operator};
 use serde_json::json;
 
-use super::{deploy, namespaces::Site};
+use super::deploy;
+use crate::site::Site;
 
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 const TAB: &str = "\u{e004}";

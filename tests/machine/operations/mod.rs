@@ -3,7 +3,7 @@
 
 mod dashboard;
 mod doctor;
-pub mod namespaces;
+mod namespaces;
 pub mod qemu;
 mod recovery;
 mod tasks;
@@ -14,10 +14,6 @@ const SECRET: &str = "secret-in-the-store";
 /// Prints the secret, the environment and the volume of the service `shop-db`.
 const READ_DATA: &str = "fleetctl exec shop-db sh -c 'cat /run/secrets/token /data/rows; echo $PASSWORD; stat -c %u:%a /data/rows'";
 const DATA: [&str; 4] = [SECRET, "first-row", "secret-in-the-environment", "70:640"];
-
-fn wait_until_healthy(operator: &Operator, count: usize) {
-    operator.wait_for("echo healthy=$(proactl status | grep -c ' healthy$')", &[&format!("healthy={count}")]);
-}
 
 fn deploy(operator: &Operator) {
     operator.write("compose.yaml", include_str!("compose.yaml"));

@@ -3,68 +3,14 @@
 use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
-use proa_qemu::registry;
 use proa_test_support::namespaces::{GATEWAY, run};
-use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
+use proa_test_support::prerequisites::image_dir;
 use proa_test_support::publisher::{self, Publisher};
-use proa_test_support::userland::{Machine, has_wireguard};
-use proa_test_support::{etcd::wait_for, operator::Operator, pki::Ca, place::Place};
+use proa_test_support::userland::Machine;
+use proa_test_support::{etcd::wait_for, pki::Ca};
 
-use super::{DATA, READ_DATA, deploy, doctor, recovery, tasks, wait_until_healthy};
-
-const LAN: &str = "etcd.discovery=lan://test?size=3";
-
-pub struct Site {
-    pub machines: Vec<Machine>,
-    pub operator: Operator,
-    parameters: String,
-    pub place: Place,
-}
-
-impl Site {
-    fn new() -> Option<Self> {
-        let place = (has_image() && as_root_in_namespaces()).then(|| Place::new(6))?;
-        let listener = TcpListener::bind((GATEWAY, 0)).unwrap();
-        registry::serve(&listener, &image_dir().join("demo-images")).unwrap();
-        let encryption = if has_wireguard() { "" } else { "network.encryption=off" };
-        let parameters = format!("proa.network=10.99.0.0/24 fleet.agent-ttl=15s {encryption}");
-        let parameters = registry::with_mirror(&parameters, listener.local_addr().unwrap());
-        Some(Self { machines: Vec::new(), operator: Operator::new(&place.path("home")), parameters, place })
-    }
-
-    /// Three machines with a key and without `fleet.listen`. The third is not an endpoint.
-    pub fn authenticated() -> Option<Self> {
-        let mut site = Self::new()?;
-        site.operator.run("proa-key generate >key.txt");
-        site.boot(1, LAN, "--key-file key.txt");
-        wait_until_healthy(&site.operator, 3);
-        Some(site)
-    }
-
-    /// Replaces all machines with three new ones. `#` in a parameter is the machine's number.
-    fn boot(&mut self, first: usize, parameters: &str, flags: &str) {
-        self.machines.drain(..).for_each(|mut machine| machine.power_cut());
-        let key = std::fs::read_to_string(self.operator.home.join("key.txt")).ok();
-        for number in first..first + 3 {
-            // It has no slots here, and doctor would report its crash loop.
-            let units = self.place.path(&format!("machine{number}/files/etc/systemd/system"));
-            run(&format!("mkdir -p '{0}'; ln -s /dev/null '{0}/update-engine.service'", units.display()));
-            let words = format!("{} {}", self.parameters, parameters.replace('#', &number.to_string()));
-            self.machines.push(Machine::start(
-                &self.place.network,
-                number,
-                &self.place.path(""),
-                &words,
-                key.as_deref(),
-            ));
-        }
-        self.operator.names = (first..first + 3).map(|number| format!("proa-{number:08x}")).collect();
-        self.operator.run(&format!(
-            "proactl context add test --endpoints 10.99.0.{first},10.99.0.{} {flags}",
-            first + 1
-        ));
-    }
-}
+use super::{DATA, READ_DATA, deploy, doctor, recovery, tasks};
+use crate::site::{LAN, Site};
 
 #[test]
 fn publish_verifies_the_payloads_first_and_counts_only_the_channels_machines() {
@@ -145,11 +91,11 @@ fn services_survive_a_new_key_and_the_loss_of_all_disks() {
     site.operator.expect("proactl status -m $M3", "unreachable");
     let readmit = "proactl key readmit --yes --key-file key.txt 10.99.0.3";
     site.operator.expect(readmit, "rejoins the cluster");
-    wait_until_healthy(&site.operator, 3);
+    site.operator.wait_until_healthy(3);
     site.operator.expect(readmit, "already has the current key");
 
-    site.boot(4, LAN, "--key-file key.txt");
-    wait_until_healthy(&site.operator, 3);
+    site.boot_three(4, LAN, Some("key.txt"));
+    site.operator.wait_until_healthy(3);
     site.operator.expect_error("proactl restore --yes monday", "pass it with --key-file");
     site.operator.expect_error("proactl restore --yes monday/store.db", "pass it with --key-file");
     site.operator.kill_at("proactl restore --yes --key-file monday.txt monday", "connected to the new store");
@@ -162,12 +108,12 @@ fn services_survive_a_new_key_and_the_loss_of_all_disks() {
 
 #[test]
 fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
-    let Some(mut site) = Site::new() else { return };
+    let Some(mut site) = Site::with_registry() else { return };
     let parameters = "fleet.listen=0.0.0.0:49153 etcd.name=m# etcd.listen-peer-urls=http://0.0.0.0:2380 \
         etcd.listen-client-urls=http://0.0.0.0:2379 etcd.advertise-client-urls=http://10.99.0.#:2379 \
         etcd.initial-advertise-peer-urls=http://10.99.0.#:2380 \
         etcd.initial-cluster=m1=http://10.99.0.1:2380,m2=http://10.99.0.2:2380,m3=http://10.99.0.3:2380";
-    site.boot(1, parameters, "");
+    site.boot_three(1, parameters, None);
     site.machines[0].wait_for("proactl status | grep healthy");
     site.operator.expect_error("exec 3<>/dev/tcp/10.99.0.1/2387", "Connection refused");
     recovery::enable_authentication(&site.operator);
@@ -175,7 +121,7 @@ fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
     site.machines[0].ask("ip route add blackhole 10.99.0.2/31");
     site.operator.wait_for("proactl store recover --dry-run --endpoints 10.99.0.1", &["may have newer data"]);
     site.machines[0].ask("ip route del blackhole 10.99.0.2/31");
-    wait_until_healthy(&site.operator, 3);
+    site.operator.wait_until_healthy(3);
     recovery::recover_quorum(&site.operator, || site.machines[1..].iter_mut().for_each(Machine::power_cut));
 
     site.machines[1].boot(&site.place.network);
@@ -186,7 +132,7 @@ fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
     );
     site.operator
         .expect("proactl store rejoin -m $M2 --yes; proactl exec -m $M2 etcdctl get marker", "marker\nagain");
-    wait_until_healthy(&site.operator, 2);
+    site.operator.wait_until_healthy(2);
     recovery::disable_authentication(&site.operator);
 }
 

@@ -3,13 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
-use proa_admin_model::context::Contexts;
 use proa_etcd_api::etcdserverpb::PutRequest;
 use proa_etcd_client::{Client, Timeouts};
-use proa_net::tls::Pass;
+use proa_machine_api::context::Contexts;
 use proa_test_support::{operator::Operator, place::Enough};
-
-use super::wait_until_healthy;
+use proa_transport::tls::Pass;
 
 const INVOCATIONS: &str =
     "proactl exec -m $M1,$M2 systemctl show -p InvocationID 'shop-*' 'hello*' etcd fleetd | sort";
@@ -23,7 +21,7 @@ pub fn enable_authentication(operator: &Operator) {
     operator.kill_at(enable, "has a temporary key");
     operator.kill_at(enable, "requires authentication");
     operator.run(enable);
-    wait_until_healthy(operator, 3);
+    operator.wait_until_healthy(3);
     operator.expect_error("PROA_CONFIG_DIR=open fleetctl list-units", "client certificate required");
     assert!(!operator.run("fleetctl list-unit-files").contains("proa-auth"));
 }
@@ -108,7 +106,7 @@ pub fn restore_in_place(operator: &Operator) {
     operator.run("proactl exec --all sh -c 'ls /var/lib/etcd/before-*/identity'");
     operator.wait_for("proactl --identity gone.key status", &["was revoked"]);
     operator.wait_for("echo voters=$(etcdctl member list | grep -c ', started.*false')", &["voters=3"]);
-    wait_until_healthy(operator, 3);
+    operator.wait_until_healthy(3);
 }
 
 /// `lose` powers off all machines but the first.

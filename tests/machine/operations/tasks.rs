@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proa_test_support::{etcd::wait_for, operator::Operator};
 
-use super::{DATA, READ_DATA, SECRET, wait_until_healthy};
+use super::{DATA, READ_DATA, SECRET};
 
 pub fn use_clients_without_flags(operator: &Operator) {
     operator
@@ -95,7 +95,7 @@ pub fn change_settings(operator: &Operator) {
 pub fn survive_a_bad_setting(operator: &Operator) {
     let set = "proactl config set --all --yes --timeout 10s fleet.etcd-servers=http://127.0.0.1:9";
     operator.expect_error(set, "the rollout stopped after changing 0 of 3");
-    wait_until_healthy(operator, 3);
+    operator.wait_until_healthy(3);
     assert!(!operator.run("proactl config show").contains("fleet.etcd-servers"));
 }
 

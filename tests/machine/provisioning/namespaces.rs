@@ -127,7 +127,7 @@ fn check_apply(place: &Place, machine: &Machine, file: &str) {
 
     let content = proa_provision_model::SecretBytes(std::fs::read(operator.home.join("user")).unwrap());
     let unconfirmed = serde_json::json!({"id": "a", "timeout_s": 600, "change": {"user_data": {"name": "user", "content": content}}});
-    let socket = proa_admin_model::SOCKET;
+    let socket = proa_machine_api::SOCKET;
     machine.ask(&format!("curl -s --fail-with-body --unix-socket {socket} -d '{unconfirmed}' localhost/v1/config/apply && id anna"));
     operator.run("proactl config revert -m 00000001");
     machine.ask("! id anna && [ ! -e /home/anna ]");

@@ -92,7 +92,7 @@ fn a_stop_ends_a_freeze_that_has_blocked_the_start_of_a_check() {
 }
 
 #[test]
-#[ignore = "waits for two timeouts: make prove STAGES=volumes"]
+#[ignore = "waits for two timeouts: make prove STAGES=services"]
 fn a_stop_outlasts_an_endless_freeze_and_an_endless_hook() {
     let Some(cluster) = Cluster::start(1, "") else { return };
     let machine = &cluster.machines[0];

@@ -4,9 +4,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use proa_test_support::namespaces::run;
+use proa_test_support::etcd::wait_for;
 use proa_test_support::userland::{Cluster, Machine};
-use proa_test_support::{etcd::wait_for, place::Place, released};
 
 use super::{BASE, ready_machine};
 use crate::services::expect;
@@ -109,20 +108,4 @@ fn traffic_follows_the_ready_replica_even_without_a_quorum() {
     let first = &cluster.machines[0];
     assert_eq!(addresses(first), before, "after a reboot without a quorum");
     assert!(is_refused(first));
-}
-
-#[test]
-#[ignore = "needs the last release: make prove STAGES=upgrades"]
-fn a_machine_of_the_last_release_sends_no_traffic_to_an_unready_replica() {
-    let Some(image) = released::latest_in_namespaces() else { return };
-    // The range of a cluster that this release has created.
-    let mut cluster = Cluster::start_in(Place::new(4), 3, "network.range=10.212.0.0/14");
-    deploy(&cluster, &format!("deploy: {{mode: global}}, x-proa: {{{READINESS}}}"));
-    let (image, binary) = (image.path().display(), cluster.place.path("machine3/proa"));
-    run(&format!("ln -s '{image}/init' '{}'", binary.display()));
-    cluster.machines[2].reboot(&cluster.place.network);
-    cluster.machines[2].wait_for("systemctl list-units 'shop-db@*' | grep 'active running'");
-    wait_for("the refusal", || cluster.machines.iter().all(is_refused).then_some(()));
-    switch_to(&cluster, 1);
-    switch_to(&cluster, 2);
 }

@@ -1,16 +1,16 @@
 //! WireGuard and the cluster key. The host's kernel may lack WireGuard, so virtual machines check that no
-//! payload is visible (`unattended::journey`, `ingress::qemu`).
+//! payload is visible (`unattended::journey`, `ingress::qemu`), and rotate the key too (`rollout::encrypted`).
 
 use std::{thread, time::Duration};
 
-use proa_test_support::{traffic::without_failures, userland::has_wireguard};
+use proa_test_support::prerequisites::skip;
+use proa_test_support::traffic::without_failures;
+use proa_test_support::userland::{Cluster, has_wireguard};
 
 use super::{PUBLISHED, Stacks, replica::get, responses, start};
 
-#[test]
-#[ignore = "takes a minute"]
-fn tunnels_survive_a_key_rotation_and_never_fall_back_to_cleartext() {
-    let Some(Stacks { cluster, .. }) = start() else { return };
+/// Rotates the key on the first and the third machine, which fails no request and excludes the second.
+fn rotate_key(cluster: &Cluster) {
     let [one, two, three] = &cluster.machines[..] else { unreachable!() };
     let (old, new) =
         (std::fs::read_to_string(cluster.place.path("key")).unwrap(), cluster.place.new_key("new"));
@@ -26,6 +26,24 @@ fn tunnels_survive_a_key_rotation_and_never_fall_back_to_cleartext() {
         three.wait_for("netd status | grep '^00000002.*blocked: it has no cluster key'");
         thread::sleep(Duration::from_secs(5));
     });
+}
+
+#[test]
+#[ignore = "needs WireGuard in the host's kernel: make nightly STAGES=host"]
+fn wireguard_tunnels_survive_a_key_rotation() {
+    let Some(Stacks { cluster, .. }) = start() else { return };
+    if !has_wireguard() {
+        return skip("WireGuard in the host's kernel");
+    }
+    rotate_key(&cluster);
+}
+
+#[test]
+#[ignore = "long: make prove STAGES=services"]
+fn a_machine_without_the_key_or_with_other_encryption_gets_no_traffic() {
+    let Some(Stacks { cluster, .. }) = start() else { return };
+    let [one, _, three] = &cluster.machines[..] else { unreachable!() };
+    rotate_key(&cluster);
 
     let other = if has_wireguard() { "off" } else { "auto" };
     one.write(

@@ -24,12 +24,8 @@ fn timed<T>(what: &str, work: impl FnOnce() -> T) -> T {
     result
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        sleep(Duration::from_secs(1));
-    }
+fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    proa_test_support::wait::until(TIMEOUT, Duration::from_secs(1), what, condition);
 }
 
 /// The CPU seconds and the private MiB of a daemon; `None` if it does not run.

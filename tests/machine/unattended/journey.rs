@@ -1,14 +1,16 @@
 //! The life of a cluster as users have it: from the installation media to an OS update under load.
 
 use std::io::Read;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proa_test_support::console::UEFI;
+use proa_test_support::demo::visits;
 use proa_test_support::namespaces::GATEWAY;
 use proa_test_support::page::script;
 use proa_test_support::prerequisites::image_dir;
 use proa_test_support::publisher::Publisher;
 use proa_test_support::traffic::{self, Sample};
+use proa_test_support::wait;
 
 use socket2::{Domain, Socket, Type};
 
@@ -21,6 +23,10 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 /// While all three machines are busy, pages can arrive faster than a replica serves them. Without a limit, they would
 /// then pile up until all time out.
 const MAX_PENDING_REQUESTS: usize = 2;
+/// A static file of the same service. It starts no program, so its requests need no limit, and one starts during every
+/// outage of a second.
+const FILE: &str = "10.99.0.100:8080/static.txt";
+const FILE_INTERVAL: Duration = Duration::from_secs(1);
 const VERSION: &str = "1000.0.1";
 /// The port of the test's update server on the machines' network.
 const UPDATE_PORT: u16 = 8000;
@@ -28,51 +34,15 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(1500);
 
 #[test]
 fn machines_install_themselves_serve_the_demo_encrypted_and_one_updates_without_a_failed_request() {
-    with_update(&format!("{GATEWAY}:{UPDATE_PORT}"), |site, publisher| {
-        let operator = &site.operator;
-        let holds_floating_ip = |address: &&str| {
-            operator
-                .run(&format!("proactl exec -m {address} netd status"))
-                .contains("10.99.0.100: on this machine")
-        };
-        let holder = ["10.99.0.1", "10.99.0.2", "10.99.0.3"].into_iter().find(holds_floating_ip).unwrap();
-        site.forward(UPDATE_PORT, publisher.port());
-        publisher.offer(VERSION);
-        operator.run(&format!("proactl exec -m {holder} update_engine_client -check_for_update"));
-        // The server is polled instead of the machines, for which each request is expensive under emulation.
-        let deadline = Instant::now() + UPDATE_TIMEOUT;
-        loop {
-            let table = publisher.omahactl(&["instance", "list", "--no-legend"]);
-            if table.lines().any(|row| row.contains(VERSION) && row.contains("complete")) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "no machine has completed the update:\n{table}");
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        operator.wait_for("proactl status", &[VERSION]);
-    });
-}
-
-#[test]
-#[ignore = "long: make prove"]
-fn the_installed_cluster_distributes_a_release_and_all_machines_update_without_a_failed_request() {
-    with_update("127.0.0.1:2388", |Site { operator, .. }, _| {
-        let progress = operator.run(&format!("proactl update publish --yes {VERSION}"));
-        assert!(progress.contains("[3/3]") && !progress.contains("error-"), "{progress}");
-        operator.expect("proactl update status", &format!("3 of 3 machines run {VERSION}"));
-    });
-}
-
-/// Installs a cluster that uses the update server at `address`, and sends requests to the demo during `update`.
-fn with_update(address: &str, update: impl FnOnce(&Site, &Publisher)) {
     let settings = format!(
         "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=5s \
-         --set update.server=http://{address}/v1/update/"
+         --set update.server=http://{GATEWAY}:{UPDATE_PORT}/v1/update/"
     );
     let Some(site) = Site::start(&format!("{settings} --image media/proa.iso")) else { return };
     let operator = &site.operator;
     site.set_boot_parameters("quiet cloud-config-url=http://10.99.0.254/user-data");
-    operator.run("cp prod/user-data www; truncate -s 4G 1.disk 2.disk 3.disk");
+    operator
+        .run("echo static >demo/www/static.txt; cp prod/user-data www; truncate -s 4G 1.disk 2.disk 3.disk");
     let cd = CDROM.replace("FILE", "HOME/prod/proa.iso");
     let media = [format!("{cd} -boot order=cd"), format!("{cd} -bios {UEFI}"), "-boot order=cn".to_owned()];
     let machines = [1, 2, 3].map(|number| site.power_on(number, "raw", &media[number - 1]));
@@ -86,30 +56,46 @@ fn with_update(address: &str, update: impl FnOnce(&Site, &Publisher)) {
     assert_encrypted();
 
     let before = visits(&operator.wait_for(&format!("curl -sm 20 {PAGE}"), &["Visits: "])).unwrap();
-    let ((), samples) =
-        traffic::record_every(REQUEST_INTERVAL, MAX_PENDING_REQUESTS, &[PAGE], || update(&site, &publisher));
-    print_requests(&site, &samples);
-    traffic::assert_no_failures("OS update", &samples);
+    let (((), samples), files) = traffic::record_every(FILE_INTERVAL, usize::MAX, &[FILE], || {
+        traffic::record_every(REQUEST_INTERVAL, MAX_PENDING_REQUESTS, &[PAGE], || update(&site, &publisher))
+    });
+    let _journals = site.journals_on_failure(3);
+    print_requests(&samples);
+    traffic::assert_no_failures("OS update, static file", &files);
+    traffic::assert_no_failures("OS update, page", &samples);
     // While the database's machine reboots, the page has no counter.
     let counted = samples.iter().filter_map(|sample| visits(sample.result.as_ref().unwrap())).count();
     let after = operator.wait_for(&format!("curl -sm 20 {PAGE} | grep 'Visits: [0-9]'"), &["Visits: "]);
     assert!(counted > 0 && visits(&after).unwrap() > before + counted, "{before} + {counted}: {after}");
 }
 
-/// Prints each request's start, latency and replica, and after a failure also the machines' journals.
-fn print_requests(site: &Site, samples: &[Sample]) {
+/// Updates the machine that has the floating IP.
+fn update(site: &Site, publisher: &Publisher) {
+    let operator = &site.operator;
+    let holds_floating_ip = |address: &&str| {
+        operator
+            .run(&format!("proactl exec -m {address} netd status"))
+            .contains("10.99.0.100: on this machine")
+    };
+    let holder = ["10.99.0.1", "10.99.0.2", "10.99.0.3"].into_iter().find(holds_floating_ip).unwrap();
+    site.forward(UPDATE_PORT, publisher.port());
+    publisher.offer(VERSION);
+    operator.run(&format!("proactl exec -m {holder} update_engine_client -check_for_update"));
+    // The server is polled instead of the machines, for which each request is expensive under emulation.
+    wait::until(UPDATE_TIMEOUT, Duration::from_secs(1), "a machine has completed the update", || {
+        let table = publisher.omahactl(&["instance", "list", "--no-legend"]);
+        table.lines().any(|row| row.contains(VERSION) && row.contains("complete"))
+    });
+    operator.wait_for("proactl status", &[VERSION]);
+}
+
+/// Prints each request's start, latency and replica.
+fn print_requests(samples: &[Sample]) {
     let start = samples.iter().map(|sample| sample.started).min().unwrap();
     for Sample { started, latency, result } in samples {
         let outcome = result.as_ref().map(|page| page.lines().next().unwrap_or_default());
         println!("{:4} s {:5.1} s {outcome:?}", (*started - start).as_secs(), latency.as_secs_f64());
     }
-    if samples.iter().any(|sample| sample.result.is_err()) {
-        site.print_journals(3);
-    }
-}
-
-pub fn visits(page: &str) -> Option<usize> {
-    page.split_once("Visits: ")?.1.split_once('<')?.0.parse().ok()
 }
 
 /// Two replicas cannot serve three machines' ports without sending pages between machines.

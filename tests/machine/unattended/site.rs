@@ -120,24 +120,29 @@ impl Site {
         Machine::with(self.accel, &[], Path::new(""), &[], &arguments)
     }
 
-    /// Starts a machine from the qcow2 image, with a cloud-init drive as Proxmox makes it.
-    pub fn boot_cloud_image(&self, number: usize) -> Machine {
-        self.boot_cloud_image_with(number, &[])
-    }
-
-    /// The same without the boot loader. Only then does an emulated CPU have CMPXCHG16B, which HAProxy requires.
-    pub fn boot_cloud_image_directly(&self, number: usize) -> Machine {
+    /// Like [`Self::power_on`], without the boot loader. Only then does an emulated CPU have CMPXCHG16B, which
+    /// HAProxy requires.
+    pub fn boot_directly(&self, number: usize, format: &str, arguments: &str) -> Machine {
         let image = Image::open(&image_dir()).unwrap();
         let [kernel, initrd] = [image.kernel(), image.initrd()].map(|path| path.display().to_string());
         let parameters = format!("console=ttyS0 net.ifnames=0 {}", self.accel.kernel_parameters());
         let cpu = self.accel.direct_boot_cpu();
-        self.boot_cloud_image_with(
-            number,
-            &["-cpu", cpu, "-kernel", &kernel, "-initrd", &initrd, "-append", &parameters],
-        )
+        let verbatim = ["-cpu", cpu, "-kernel", &kernel, "-initrd", &initrd, "-append", &parameters];
+        self.power_on_with(number, format, arguments, &verbatim)
     }
 
-    fn boot_cloud_image_with(&self, number: usize, verbatim: &[&str]) -> Machine {
+    /// Starts a machine from the qcow2 image, with a cloud-init drive as Proxmox makes it.
+    pub fn boot_cloud_image(&self, number: usize) -> Machine {
+        self.power_on(number, "qcow2", &self.prepare_cloud_image(number))
+    }
+
+    /// The same with [`Self::boot_directly`].
+    pub fn boot_cloud_image_directly(&self, number: usize) -> Machine {
+        self.boot_directly(number, "qcow2", &self.prepare_cloud_image(number))
+    }
+
+    /// Returns QEMU's arguments for the cloud-init drive.
+    fn prepare_cloud_image(&self, number: usize) -> String {
         self.operator.write("meta-data", &format!("instance-id: {number:040}\n"));
         self.operator
             .write("network-config", &include_str!("network-config").replace('#', &number.to_string()));
@@ -145,11 +150,11 @@ impl Site {
             "cp media/proa.qcow2 {number}.disk; : >vendor-data
              xorriso -as mkisofs -quiet -R -V cidata -o {number}.iso prod/user-data meta-data network-config vendor-data"
         ));
-        self.power_on_with(number, "qcow2", &CDROM.replace("FILE", &format!("HOME/{number}.iso")), verbatim)
+        CDROM.replace("FILE", &format!("HOME/{number}.iso"))
     }
 
     /// Prints the end of the journals of the first `machines` machines.
-    pub fn print_journals(&self, machines: usize) {
+    fn print_journals(&self, machines: usize) {
         for number in 1..=machines {
             let journal = format!("proactl exec -m 10.99.0.{number} journalctl -n 400");
             let (_, output) = self.operator.attempt_within(JOURNAL_TIMEOUT, "TERM", &journal);
@@ -162,9 +167,9 @@ impl Site {
         Journals { site: self, machines }
     }
 
-    /// Checks that three machines form an authenticated cluster, and deploys the demo.
-    pub fn run_application(&self) {
-        let (operator, _journals) = (&self.operator, self.journals_on_failure(3));
+    /// Checks that three machines form an authenticated cluster.
+    pub fn wait_for_cluster(&self) {
+        let operator = &self.operator;
         operator.wait_for(
             "fleetctl list-machines --no-legend 2>/dev/null",
             &["10.99.0.1", "10.99.0.2", "10.99.0.3"],
@@ -174,6 +179,12 @@ impl Site {
             &["https://10.99.0.1:2380", "https://10.99.0.2:2380", "https://10.99.0.3:2380"],
         );
         operator.expect_error("curl -fsSk https://10.99.0.1:2379/v2/keys", "curl:");
+    }
+
+    /// Waits for the cluster, and deploys the demo.
+    pub fn run_application(&self) {
+        let (operator, _journals) = (&self.operator, self.journals_on_failure(3));
+        self.wait_for_cluster();
         operator.run("fleetctl up demo/compose.yaml");
         for number in 1..=3 {
             operator.wait_for(&format!("curl -sm 10 http://10.99.0.{number}:8080/"), &["Hello"]);

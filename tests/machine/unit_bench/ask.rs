@@ -56,7 +56,7 @@ impl Bench {
     pub fn ask(&mut self, script: &str) -> Vec<String> {
         self.asked += 1;
         let name = format!("ask-{}.service", self.asked);
-        let file = self.dir.path().join(&name);
+        let file = self.dir().join(&name);
         let text = format!(
             "[Service]\nType=oneshot\nRemainAfterExit=yes\n\
              ExecStart=/bin/sh -c '(echo {} | base64 -d | sh 2>&1 | sed \"s/^/{MARK}/\"; echo \"{END}\")'\n",

@@ -3,10 +3,10 @@
 mod ask;
 
 use super::unit_folder::{Folder, plausible};
-use proa_qemu::{Accel, Cluster, Fleet, Image, Outside};
+use proa_qemu::{Fleet, Outside};
+use proa_test_support::emulated::Emulated;
 use proa_test_support::prerequisites::image_dir;
 use proa_test_support::{
-    etcd::proa,
     omahad::http,
     stand_in::{Registry, Wanted},
 };
@@ -20,9 +20,6 @@ use std::{
 
 /// What a dozen containers need that start at once, in MiB.
 const MEMORY_MIB: u32 = 1536;
-
-/// Longer than a machine takes to start, and than any answer of it, on a busy host.
-const PATIENCE: Duration = Duration::from_secs(600);
 
 /// If no further unit has started within this time, no other will. A container starts in 5 to
 /// 10 s under emulation, several at a time in as many times that. On a busy host all of it takes
@@ -70,16 +67,22 @@ impl fmt::Display for Found {
 pub struct Bench {
     /// The machine's id.
     pub machine: String,
-    cluster: Cluster,
     fleet: Fleet,
     registry: Registry,
-    start: Instant,
     quiet: Duration,
     asked: usize,
     described: BTreeSet<String>,
     left: Vec<String>,
-    // Last: the machine ends before its disk goes.
-    dir: tempfile::TempDir,
+    // Last, because it has the registry's directory.
+    machines: Emulated,
+}
+
+impl std::ops::Deref for Bench {
+    type Target = Emulated;
+
+    fn deref(&self) -> &Emulated {
+        &self.machines
+    }
 }
 
 impl Bench {
@@ -87,7 +90,6 @@ impl Bench {
     pub fn boot(folders: &[PathBuf]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let image_dir = image_dir();
-        let image = Image::open(&image_dir).unwrap_or_else(|error| panic!("{error}"));
         let read: Vec<Folder> = folders.iter().map(|folder| Folder::read(folder, "")).collect();
         let mut wanted = Wanted {
             ending: read.iter().flat_map(Folder::ending_images).collect(),
@@ -108,46 +110,17 @@ impl Bench {
             // that of the words before these.
             "ip=10.0.2.15::0.0.0.0:255.255.255.0::eth1:off".to_owned(),
         ];
-        let accel = Accel::find(&image, dir.path()).unwrap();
-        let mut cluster =
-            Cluster::new(&image, accel, 1, &words.join(" "), Outside::Host, dir.path()).unwrap();
-        cluster.machines[0].give_memory(MEMORY_MIB);
-        let start = Instant::now();
-        cluster.power_on().unwrap_or_else(|error| panic!("{error}"));
-        let fleet = Fleet { proa: proa(), endpoint: cluster.machines[0].fleet_endpoint(), identity: None };
-        let machine = String::new();
+        let machines = Emulated::new(dir, 1, &words.join(" "), Outside::Host).power_on(Some(MEMORY_MIB));
+        let (fleet, machine) = (machines.fleet(0), String::new());
         let (asked, described, left) = (0, BTreeSet::new(), Vec::new());
         let quiet = QUIET;
-        let mut bench = Self { machine, cluster, fleet, registry, start, quiet, asked, described, left, dir };
+        let mut bench = Self { machine, fleet, registry, quiet, asked, described, left, machines };
         bench.machine = bench.wait_for("the machine is listed", || {
             let list = ["list-machines", "--no-legend", "--full", "--fields=machine"];
             bench.fleet.ask(&list)?.split_whitespace().next().map(str::to_owned).ok_or("not listed".into())
         });
-        bench.quiet = QUIET.max(start.elapsed() * QUIET_STARTS);
-        bench.note(&format!("a machine is up, {}", accel.name()));
+        bench.quiet = QUIET.max(bench.start.elapsed() * QUIET_STARTS);
         bench
-    }
-
-    /// One line of what happened when, for whoever reads the log.
-    pub fn note(&self, what: &str) {
-        println!("{:6.1} s  {what}", self.start.elapsed().as_secs_f64());
-    }
-
-    /// Asks until there is an answer.
-    fn wait_for<T>(&self, what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
-        let start = Instant::now();
-        loop {
-            match ask() {
-                Ok(answer) => return answer,
-                Err(why) if start.elapsed() > PATIENCE => {
-                    let console = self.cluster.machines[0].serial_text();
-                    let lines: Vec<&str> = console.lines().collect();
-                    let end = lines[lines.len().saturating_sub(40)..].join("\n");
-                    panic!("{what}: not within {PATIENCE:?}: {why}\nthe console ends:\n{end}");
-                }
-                Err(_) => thread::sleep(Duration::from_millis(500)),
-            }
-        }
     }
 
     /// What fleetctl printed, or its last word of complaint. A machine on which many containers

@@ -44,7 +44,7 @@ fn a_move_compares_a_large_file_by_blocks() {
     let Some(cluster) = move_a_mapped_file(64 << 20) else { return };
     cluster.machines[0].wait_for("proactl audit | grep fleet-container");
     // rsync would make up for a failure.
-    cluster.machines[1].ask("! journalctl -u proad | grep 'using rsync'");
+    cluster.machines[1].ask("! journalctl -u proad-worker | grep 'using rsync'");
 }
 
 fn move_a_mapped_file(size_bytes: u32) -> Option<Cluster> {
@@ -66,7 +66,7 @@ fn move_a_mapped_file(size_bytes: u32) -> Option<Cluster> {
 }
 
 #[test]
-#[ignore = "downloads PostgreSQL: make prove STAGES=volumes"]
+#[ignore = "downloads PostgreSQL: make prove STAGES=backups"]
 fn postgresql_keeps_every_committed_row_through_moves_under_load() {
     let image = Image::of("postgresql");
     let import = |cluster: &Cluster| cluster.machines.iter().for_each(|it| image.import(it, "pg"));
@@ -129,7 +129,7 @@ fn time_a_move_of_two_gibibytes(files: u32) {
     let time = |line: String| line.split(' ').next().unwrap().parse::<f64>().unwrap();
     let downtime =
         time(second.wait_for("grep -m1 . /var/log/alive")) - time(first.ask("tail -n 1 /var/log/alive"));
-    print!("{}", second.ask("journalctl -o cat -u proad | grep 'a pass took'"));
+    print!("{}", second.ask("journalctl -o cat -u proad-worker | grep 'a pass took'"));
     first.ask("fleetctl scale shop-db=0; proactl trash purge -y --all; sync");
     let started = Instant::now();
     move_to(&cluster, 1);

@@ -2,6 +2,7 @@
 
 mod commands;
 mod load;
+mod power_cuts;
 mod reboots;
 mod released;
 mod sequences;

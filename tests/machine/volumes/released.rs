@@ -1,17 +1,17 @@
-//! The volumes and backups of the last release.
+//! The volumes and backups of the first release that had them.
 
 use proa_test_support::namespaces::run;
 use proa_test_support::{place::Place, released, userland::Cluster};
 
 use super::BASE;
-use crate::operations::namespaces::Site;
 use crate::services::expect;
+use crate::site::Site;
 
 const READ: &str = "fleetctl exec shop-db sh -c 'echo $(cat /data/rows /files/rows /host/rows)'";
 
 #[test]
-fn volumes_are_adopted_in_place_and_work_after_a_rollback() {
-    let Some(image) = released::latest_in_namespaces() else { return };
+fn volumes_are_adopted_in_place() {
+    let Some(image) = released::in_namespaces(released::FIRST_WITH_SERVICES) else { return };
     let (place, image) = (Place::new(3), image.path().display());
     let select = |place: &Place, command: &str| {
         run(&format!(
@@ -37,7 +37,7 @@ fn volumes_are_adopted_in_place_and_work_after_a_rollback() {
         "/shop/compose.yaml",
         format!("services: {{db: {{{BASE}, command: sleep 9999, volumes: {mounts}}}}}\nvolumes: {{data: }}"),
     );
-    expect(machine, "proa --version; fleetctl up /shop", 0, &[released::LATEST, "on 00000001"]);
+    expect(machine, "proa --version; fleetctl up /shop", 0, &[released::FIRST_WITH_SERVICES, "on 00000001"]);
     machine.ask("fleetctl exec shop-db sh -c 'for it in data files host; do echo $it >/$it/rows; done'");
 
     switch(&mut cluster, "rm");
@@ -51,21 +51,13 @@ fn volumes_are_adopted_in_place_and_work_after_a_rollback() {
         0,
         &["shop-db: unchanged", "Moved"],
     );
-
-    switch(&mut cluster, &old);
-    let machine = &cluster.machines[0];
     assert_eq!(machine.wait_for(READ), "data files host\n");
-    expect(
-        machine,
-        "fleetctl scale shop-db=0 && fleetctl scale shop-db=1 && fleetctl exec shop-db cat /image/rows",
-        0,
-        &["on 00000002", "kept"],
-    );
+    expect(machine, "fleetctl exec shop-db cat /image/rows", 0, &["kept"]);
 }
 
 #[test]
 fn a_backup_is_restored_on_new_machines() {
-    let Some(archive) = released::sample(released::LATEST, "backup.tar.zst") else { return };
+    let Some(archive) = released::sample(released::FIRST_WITH_SERVICES, "backup.tar.zst") else { return };
     let Some(Site { operator, .. }) = &Site::authenticated() else { return };
     operator.run(&format!("mkdir old; tar -C old -xf '{}'", archive.display()));
     operator.expect("proactl restore --yes --key-file old/key old/backup", "Copied demo_data");

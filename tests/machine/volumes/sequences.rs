@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use proa_test_support::operator::Operator;
 
-use crate::operations::namespaces::Site;
+use crate::site::Site;
 
 const COMPOSE: &str = r#"
 name: shop

@@ -2,6 +2,9 @@
 //!
 //! Its data requires a token. The token is in the URL's fragment and the page sends it in a header, because
 //! browsers send cookies to every port of a host. Other origins cannot set that header or read the response.
+//!
+//! The page has no build step and no dependencies. `tests/dashboard/check.sh` type-checks and lints it. Its
+//! content security policy forbids HTML from strings.
 
 mod poll;
 
@@ -10,14 +13,16 @@ use std::time::Duration;
 
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::body::Incoming;
-use proa_admin_model::{doctor::diagnose, route::Route};
+use proa_admin_model::{doctor::diagnose, routes};
 use proa_base::percent::component;
+use proa_machine_api::{About, Code, Error, Result};
+use proa_machine_client::wire::{self, Body};
+use proa_machine_client::{Cluster, observe, random_id, say};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::wire::{self, Body};
-use crate::{About, Cluster, Error, Result, contexts, observe, random_id, say};
+use crate::{contexts, diagnosis};
 use poll::State;
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -59,7 +64,7 @@ struct Dashboard {
 /// # Errors
 /// The port is in use.
 pub async fn serve(cluster: Cluster, name: String, port: u16, opened: impl FnOnce(&str)) -> Result {
-    let listener = proa_net::host::listen(&format!("127.0.0.1:{port}"))
+    let listener = proa_transport::host::listen(&format!("127.0.0.1:{port}"))
         .await
         .about(format!("cannot listen on port {port}"))?;
     let (token, state, visited) = (random_id()?, watch::Sender::default(), watch::Sender::default());
@@ -71,7 +76,7 @@ pub async fn serve(cluster: Cluster, name: String, port: u16, opened: impl FnOnc
     let respond = move |request| Arc::clone(&server).respond(request);
     tokio::join!(
         poll::run(&dashboard),
-        proa_fleet_client::http::serve(listener.into(), None, std::future::pending(), respond)
+        proa_transport::http::serve(listener.into(), None, std::future::pending(), respond)
     );
     Ok(())
 }
@@ -101,10 +106,10 @@ impl Dashboard {
             |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         // Against DNS rebinding. The port may differ behind an SSH tunnel.
         if !matches!(text(header::HOST).split(':').next(), Some("127.0.0.1" | "localhost")) {
-            return Err(Error::new(403, "expected the host 127.0.0.1"));
+            return Err(Error::new(Code::Denied, "expected the host 127.0.0.1"));
         }
         if request.method() != Method::GET {
-            return Err(Error::new(405, "the dashboard is read-only"));
+            return Err(Error::new(Code::WrongMethod, "the dashboard is read-only"));
         }
         let path = request.uri().path();
         if let Some((_, media_type, content)) = ASSETS.iter().find(|(name, ..)| *name == path) {
@@ -112,7 +117,10 @@ impl Dashboard {
         }
         // Comparing digests reveals nothing about the token through timing.
         if Sha256::digest(text(header::AUTHORIZATION)) != Sha256::digest(format!("Bearer {}", self.token)) {
-            return Err(Error::new(401, "Open the complete address that proactl dashboard printed."));
+            return Err(Error::new(
+                Code::Unauthenticated,
+                "Open the complete address that proactl dashboard printed.",
+            ));
         }
         match path.split('/').collect::<Vec<_>>()[..] {
             ["", "api", "state", known] => Ok(self.next_state(known.parse().unwrap_or(0)).await),
@@ -121,16 +129,16 @@ impl Dashboard {
                 let response = self
                     .cluster
                     .any()
-                    .open(Route::Fleet, &format!("v1/units/{unit}/journal?lines={LOG_LINES}"))
+                    .open(routes::FLEET, &format!("v1/units/{unit}/journal?lines={LOG_LINES}"))
                     .await?;
                 Ok(wire::json(&String::from_utf8_lossy(&wire::read(response.into_body()).await?)))
             }
             ["", "api", "audit"] => {
                 let machines = observe::alive(&self.state.borrow().observation.machines);
-                let (entries, _) = observe::audit_log(&self.cluster, &machines).await;
+                let (entries, _) = diagnosis::audit_log(&self.cluster, &machines).await;
                 Ok(wire::json(&entries.iter().rev().take(AUDIT_ENTRIES).collect::<Vec<_>>()))
             }
-            _ => Err(Error::new(404, "no such page")),
+            _ => Err(Error::new(Code::NotFound, "no such page")),
         }
     }
 

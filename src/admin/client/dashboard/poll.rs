@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use proa_admin_model::{doctor::Observation, route::Route, view::View};
+use proa_admin_model::{doctor::Observation, routes};
+use proa_machine_client::{now_unix_ms, observe};
 use tokio::time::sleep;
 
 use super::Dashboard;
-use crate::{identity, now_unix_ms, observe};
+use crate::{diagnosis, identity};
 
 const VIEW_INTERVAL: Duration = Duration::from_millis(200);
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
@@ -50,7 +51,7 @@ async fn follow_view(dashboard: &Dashboard) {
     let mut query = String::new();
     loop {
         wait_for_page(dashboard).await;
-        let view = dashboard.cluster.any().get::<View>(Route::Cluster, &query).await;
+        let view = dashboard.cluster.any().get(routes::CLUSTER, &query).await;
         query = view.as_ref().map(|view| format!("?after={}", view.revision)).unwrap_or_default();
         let pause = view
             .as_ref()
@@ -73,13 +74,13 @@ async fn follow_machines(dashboard: &Dashboard) {
         };
         let (alive, pause) =
             (observe::alive(&reports), STATUS_INTERVAL.max(PAUSE_PER_MACHINE * reports.len() as u32));
-        let backups = cluster.any().get(Route::BackupStatus, "").await.ok();
+        let backups = cluster.any().get(routes::BACKUP_STATUS, "").await.ok();
         update(dashboard, |state| {
             (state.observation.machines, state.observation.backups) = (reports, backups);
             state.observation.identity_expiry_unix_s = cluster.identity().and_then(identity::expiry);
         });
         if Instant::now() >= next_check {
-            let checks = observe::checks(cluster, alive).await;
+            let checks = diagnosis::checks(cluster, alive).await;
             update(dashboard, |state| state.observation.checks = checks);
             next_check = Instant::now() + CHECK_INTERVAL;
         }

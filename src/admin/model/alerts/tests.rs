@@ -1,11 +1,11 @@
 //! Timelines of observations, and the notifications that they cause.
 
 use proa_fleet_model::api::Machine;
+use proa_machine_api::status::{Member, Report, Status};
+use proa_machine_api::view::{Lock, View};
 use serde_json::from_value;
 
 use super::*;
-use crate::status::{Member, Report, Status};
-use crate::view::{Lock, View};
 
 const STEP_S: u64 = 5;
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use proa_backup_model::records::{Overview, Record};
+use proa_machine_api::age;
+
 use super::{Findings, list};
-use crate::age;
-use crate::restic::records::{Overview, Record};
 
 pub(super) fn check(overview: &Overview, findings: &mut Findings) {
     let current = || overview.records.values().filter(|it| it.is_current);
@@ -49,8 +50,42 @@ pub(super) fn check(overview: &Overview, findings: &mut Findings) {
             "remove the cause, and retry with proactl backup prune",
         );
     }
+    for (error, names) in by_error(current(), |it| &it.drill_error) {
+        let remedy = "remove the cause, and run proactl backup run and proactl backup verify; if the service cannot \
+                      start without a network, set x-proa.backup.verify to false";
+        findings.error(
+            "failed-backup-drill",
+            format!("the restore drill of {names} failed: {error}"),
+            remedy,
+        );
+    }
+    for (cause, names) in by_error(current().filter(|it| it.error.is_none()), |it| &it.obstacle) {
+        let cause = format!("the next backup of {names} will fail: {cause}");
+        findings.warning("backup-lacks-space", cause, "see proactl disk usage");
+    }
+    for record in current() {
+        if let Some(suspicion) = &record.suspicion {
+            let remedy = format!(
+                "restore that with proactl backup restore {0} --snapshot ID, or run proactl backup accept {0}",
+                record.name()
+            );
+            findings.warning("suspicious-backup", format!("{} {suspicion}", record.name()), remedy);
+        }
+    }
+    let describe = |it: &Record| {
+        let last =
+            it.proven_unix_s.map(|time| format!("{} ago", age(overview.now_unix_s.saturating_sub(time))));
+        let cause = it.drill_obstacle.as_ref().map(|cause| format!("; {cause}")).unwrap_or_default();
+        format!("{} (last proven: {}{cause})", it.name(), last.as_deref().unwrap_or("never"))
+    };
+    if let Some(names) =
+        list(in_use().filter(|it| it.is_unproven(settings, overview.now_unix_s)).map(describe))
+    {
+        let cause = format!("no restore drill has recently passed for {names}");
+        findings.warning("unproven-backup", cause, "run proactl backup verify");
+    }
     let overdue = current().filter(|it| it.error.is_none() && it.is_overdue(overview.now_unix_s));
-    let describe = |it: &Record| match it.saved_unix_s {
+    let describe = |it: &Record| match it.protected_unix_s() {
         Some(saved) => format!("{} ({} old)", it.name(), age(overview.now_unix_s.saturating_sub(saved))),
         None => format!("{} (none yet)", it.name()),
     };

@@ -1,13 +1,11 @@
 //! Findings about units, services, certificates and OS rollouts.
 
-use proa_fleet_model::service::{
-    certificates::ACME_PREFIX,
-    records::Waiting,
-    status::{ServiceStatus, State},
-};
+use proa_fleet_model::service::status::{ServiceStatus, State};
+use proa_fleet_model::{service::certificates::ACME_PREFIX, service::records::Waiting};
+use proa_image_model::MIN_COPIES;
+use proa_machine_api::{age, status::reachable, view::View};
 
 use super::{Findings, Observation, list};
-use crate::{age, images::MIN_COPIES, status::reachable, view::View};
 
 /// The default drain timeout and boot deadline together, and ten minutes for the firmware.
 const STUCK_LOCK_S: u64 = 1800;
@@ -109,7 +107,7 @@ fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) 
 }
 
 pub(super) fn images(observation: &Observation, findings: &mut Findings) {
-    let capable = reachable(&observation.machines).filter(|(it, _)| it.has_images).count();
+    let capable = reachable(&observation.machines).count();
     let exposed =
         observation.images.iter().filter(|it| it.is_needed() && it.copies < MIN_COPIES.min(capable));
     if let Some(names) =

@@ -1,7 +1,8 @@
 //! Findings about disk encryption.
 
+use proa_machine_api::status::{Report, reachable};
+
 use super::{Findings, list};
-use crate::status::{Report, reachable};
 
 pub(super) fn check(reports: &[Report], findings: &mut Findings) {
     for (name, locked) in reports.iter().filter_map(|it| Some((&it.machine.name, it.locked.as_ref()?))) {

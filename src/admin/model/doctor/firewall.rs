@@ -1,7 +1,8 @@
 //! Findings about a machine's firewall, connection tracking and published ports.
 
+use proa_machine_api::status::Checks;
+
 use super::{Findings, list};
-use crate::status::Checks;
 
 /// The use of the conntrack table that leaves little room for a burst.
 const BUSY_PERCENT: u64 = 80;

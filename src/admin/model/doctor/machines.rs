@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use proa_machine_api::age;
+use proa_machine_api::status::{Checks, Status, reachable};
+
 use super::{Findings, Observation, list, unauthenticated};
-use crate::age;
-use crate::status::{Checks, Status, reachable};
 
 /// etcd warns about its peers' clocks at the same difference.
 const MAX_SKEW_MS: i64 = 1000;
@@ -21,8 +22,12 @@ pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     let silent = observation.machines.iter().filter(|it| it.status.is_none() && it.locked.is_none());
     let (down, outdated): (Vec<_>, Vec<_>) = silent.map(|it| &it.machine).partition(|it| it.has_api());
     if let Some(names) = list(outdated.iter().map(|machine| &machine.name)) {
-        let cause = format!("the release on {names} has no machine API, so doctor cannot check it");
-        findings.warning("version-skew", cause, "update it from a separate update server (omahad)");
+        let cause = format!("{names} has not registered a machine API, so doctor cannot check it");
+        findings.warning(
+            "version-skew",
+            cause,
+            "if it runs Proa 0.1, install 0.2 from a separate update server (omahad)",
+        );
     }
     if let Some(names) = list(down.iter().map(|machine| &machine.name)) {
         let remedy = "proactl status shows the error; start the machine, run proactl key readmit if it missed a key \

@@ -9,11 +9,9 @@ mod store;
 
 use std::collections::BTreeMap;
 
+use proa_machine_api::status::{Checks, Report};
+use proa_machine_api::{context::EXPIRY_WARNING_S, view::View};
 use serde::Serialize;
-
-use crate::context::EXPIRY_WARNING_S;
-use crate::status::{Checks, Report};
-use crate::view::View;
 
 /// A finding names at most this many machines.
 const MAX_NAMES: usize = 5;
@@ -28,9 +26,9 @@ pub struct Observation {
     /// The state in the store, if it is available.
     pub view: Option<View>,
     /// The state of scheduled backups, if it is available.
-    pub backups: Option<crate::restic::records::Overview>,
+    pub backups: Option<proa_backup_model::records::Overview>,
     /// The cluster's own images.
-    pub images: Vec<crate::images::Listed>,
+    pub images: Vec<proa_image_model::Listed>,
     /// The expiry of the caller's identity.
     pub identity_expiry_unix_s: Option<u64>,
     /// The caller's clock.
@@ -153,7 +151,7 @@ impl Findings {
             left @ ..EXPIRY_WARNING_S => {
                 self.warning(
                     "expiring-certificate",
-                    format!("{subject} expires in {}", crate::age(left)),
+                    format!("{subject} expires in {}", proa_machine_api::age(left)),
                     remedy,
                 );
             }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use proa_backup_model::snapshots::RETRY_S;
+use proa_machine_api::{age, recovery::Source, status::reachable};
+
 use super::{Findings, Observation, list};
-use crate::{age, backup::RETRY_S, recovery::Source, status::reachable};
 
 pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     let machines = reachable(&observation.machines);

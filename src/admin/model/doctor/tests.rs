@@ -1,8 +1,9 @@
 //! Thresholds and false alarms. `tests/machine/operations` injects the faults into real machines.
 
+use proa_machine_api::status::{Member, Status};
+use proa_machine_api::view::Lock;
+
 use super::*;
-use crate::status::{Member, Status};
-use crate::view::Lock;
 
 const DAY: u64 = 86_400;
 const NOW: u64 = 1000 * DAY;
@@ -17,7 +18,7 @@ fn check(want: &str, change: impl FnOnce(&mut Observation, &mut View)) {
         status.store.members = ids.map(|id| (id.into(), vec![format!("https://{id}:2380")])).into();
         let mut report = Report { status: Some(status), ..Report::default() };
         (report.machine.id, report.machine.address, report.machine.port) =
-            (id.into(), id.into(), crate::PORT);
+            (id.into(), id.into(), proa_machine_api::PORT);
         report
     });
     let mut observation =
@@ -100,7 +101,7 @@ fn a_member_is_missing_only_if_a_machine_could_take_its_place() {
 
 #[test]
 fn a_backup_is_a_finding_once_it_has_failed_or_is_overdue() {
-    use crate::restic::records::{Overview, Record, Settings};
+    use proa_backup_model::records::{Overview, Record, Settings};
     let with = |has_target: bool, change: fn(&mut Record)| {
         let mut record =
             Record { is_current: true, every_s: DAY, saved_unix_s: Some(NOW - DAY), ..Record::default() };

@@ -169,33 +169,16 @@ fn is_escaped(char: char) -> bool {
 /// A point in time in UTC, as Go's `RFC3339Nano`: nanoseconds without the
 /// zeros at their end.
 pub fn time(unix_ns: i64) -> String {
-    const SECOND_NS: i64 = 1_000_000_000;
-    let (seconds, nanos) = (unix_ns.div_euclid(SECOND_NS), unix_ns.rem_euclid(SECOND_NS));
-    let (year, month, day) = civil(seconds.div_euclid(86_400));
-    let of_day = seconds.rem_euclid(86_400);
-    let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
-    let mut text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
+    let time = time::UtcDateTime::from_unix_timestamp_nanos(unix_ns.into())
+        .expect("64 bits end before the year 9999");
+    let (hour, minute, second, nanos) = time.as_hms_nano();
+    let mut text = format!("{}T{hour:02}:{minute:02}:{second:02}", time.date());
     if nanos != 0 {
         let digits = format!(".{nanos:09}");
         text.push_str(digits.trim_end_matches('0'));
     }
     text.push('Z');
     text
-}
-
-/// Year, month and day of a day since 1970.
-///
-/// Eras of 400 years from March on, as Howard Hinnant's `civil_from_days`.
-fn civil(day: i64) -> (i64, i64, i64) {
-    let day = day + 719_468;
-    let era = day.div_euclid(146_097);
-    let of_era = day.rem_euclid(146_097);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, of_year - (153 * shifted + 2) / 5 + 1)
 }
 
 /// The answer to a read or write of keys, as clients see it.

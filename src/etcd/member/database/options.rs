@@ -1,4 +1,14 @@
 //! How RocksDB is set up for a small machine and for these keys.
+//!
+//! Compactions never stall writes for long. A Bloom filter identifies new keys, so writes stay cheap even when
+//! many files await compaction.
+//!
+//! Write buffers grow with the store, from 8 to 64 MiB. Larger ones reduce write amplification but lengthen
+//! replay after a crash. v2 history makes them grow sooner, up to 32 MiB and 1/64 of the quota. With 1 GiB of
+//! memory or more, a buffer is split into up to eight memtables, which speeds up writes and slows down ranges.
+//!
+//! Compaction merges eight flushed buffers, or 16 if space allows. Sixteen cut disk writes by a quarter, but make
+//! listing a small directory a tenth slower.
 
 use std::ops::RangeInclusive;
 

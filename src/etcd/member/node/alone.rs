@@ -1,4 +1,7 @@
 //! A member that goes on without the others of its cluster: `--force-new-cluster`.
+//!
+//! `--force-new-cluster` applies the whole log. The disk does not record how much of it was committed, and some
+//! of the remainder may have been acknowledged.
 
 use proa_etcd_api::etcdserverpb::Member;
 use proa_etcd_replica::eraftpb::{ConfState, Entry, EntryType};

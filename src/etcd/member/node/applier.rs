@@ -1,5 +1,9 @@
 //! The thread that applies committed entries, publishes what can be read and
 //! answers who waits.
+//!
+//! Early writes in a batch are acknowledged while later ones are applied. Otherwise all clients would return at
+//! once, and only one pipeline stage would be busy. A single member splits a batch into up to four entries that
+//! share one sync.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, Sender, TryRecvError};

@@ -1,5 +1,8 @@
 //! Executes the decisions of the health monitor: a member whose disk is stalled or full hands over
 //! leadership, stops replicating and refuses its clients, until the disk recovers.
+//!
+//! Low disk space rejects writes before the log, without an alarm. An alarm is replicated state: it would stop
+//! all members, outlive the member that raised it, and allow no exception for fleet's records.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;

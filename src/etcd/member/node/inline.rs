@@ -7,6 +7,9 @@
 //!
 //! Invariant: work is done inline only if everything handed to the same worker before is complete, so
 //! writes and entries keep their order.
+//!
+//! The leader applies backpressure to proposals. If followers applied faster, its own clients would wait longer
+//! and longer.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;

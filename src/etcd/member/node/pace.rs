@@ -4,6 +4,8 @@
 //! woken. While many do, it would find one or two requests, and take the processor from those who read the
 //! next ones: a change of threads costs more than a request. So then the threads wait until whoever runs
 //! is done, or has had some milliseconds, and find many.
+//!
+//! No thread has a real-time policy: it could spin on a channel whose sender it has preempted.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

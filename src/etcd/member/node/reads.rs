@@ -1,4 +1,6 @@
 //! Linearizable reads: when the applied state may be read.
+//!
+//! A single member serves them locally. With no other voter, every acknowledged write has already been applied.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

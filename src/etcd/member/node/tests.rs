@@ -11,19 +11,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use proa_etcd_api::EtcdError;
-use proa_etcd_api::command::{Batch, Command, Proposal, command::Op};
+use proa_etcd_api::command::{Batch, Command, Proposal};
 use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
-use proa_etcd_api::mvccpb::Event;
+use proa_etcd_api::{EtcdError, command::command::Op, mvccpb::Event};
 use proa_etcd_replica::eraftpb::{Entry, Message, MessageType};
 use proa_etcd_store::{Reply, range};
 use proa_test_ports::free_port;
+use proa_transport::tls::server::PeerTls;
 use prost::Message as _;
 use tempfile::TempDir;
 
 use super::*;
 use crate::crashed::crashed_copy;
-use proa_net::tls::server::PeerTls;
 
 /// Generous: the machine that tests may be busy with other things.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -5,14 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proa_etcd_api::command::{V2Event, v2_write};
-use proa_etcd_api::etcdserverpb::Member;
-use proa_etcd_api::mvccpb::Event;
+use proa_etcd_api::{etcdserverpb::Member, mvccpb::Event};
 use proa_etcd_replica::health::Health;
 use proa_etcd_store::{AuthState, Head, v2};
+use proa_transport::{listener::Listen, tls::server::PeerTls};
 
 use crate::database::StoredView;
-use proa_net::listener::Listen;
-use proa_net::tls::server::PeerTls;
 
 /// Why a member stopped permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

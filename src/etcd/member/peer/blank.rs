@@ -5,9 +5,9 @@
 use std::io;
 use std::sync::Arc;
 
-use proa_net::Socket;
-use proa_net::listener::{Limits, Listen, Server, Ticket, Tier};
-use proa_net::tls::server::{PeerTls, ServerTls};
+use proa_transport::Socket;
+use proa_transport::listener::{Limits, Listen, Server, Ticket, Tier};
+use proa_transport::tls::server::{PeerTls, ServerTls};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 

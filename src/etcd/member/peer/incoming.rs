@@ -6,19 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proa_key::Role;
-use proa_net::Socket;
-use proa_net::listener::{Limits, Listener, Server, Ticket, Tier};
-use proa_net::tls::server::{Caller, ServerTls};
-use proa_net::tls::{Guest, Stream, until_out};
+use proa_transport::Socket;
+use proa_transport::listener::{Limits, Listener, Server, Ticket, Tier};
+use proa_transport::tls::server::{Caller, ServerTls};
+use proa_transport::tls::{Guest, Stream, until_out};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 use super::frame::{Frame, HANDSHAKE_BYTES, Handshake, MAGIC, MAX_FRAME_BYTES, Purpose, Verdict};
-use super::question;
 use super::snapshot::{self, Receiving};
-use super::{Incoming, Shared, web};
-use crate::lock;
-use crate::metrics::METRICS;
+use super::{Incoming, Shared, question, web};
+use crate::{lock, metrics::METRICS};
 
 /// The reserve is for members: a few connections for each of seven. Others only ask questions.
 const LIMITS: Limits = Limits { reserved: 64, is_secondary: true, ..Limits::of(128) };

@@ -26,13 +26,12 @@ use std::thread::JoinHandle;
 
 use proa_etcd_api::url::Url;
 use proa_etcd_replica::eraftpb::Message;
-use proa_net::listener::{Listen, Listener};
-use proa_net::tls::ClientTls;
-use proa_net::tls::server::{PeerTls, ServerTls};
+use proa_transport::listener::{Listen, Listener};
+use proa_transport::tls::ClientTls;
+use proa_transport::tls::server::{PeerTls, ServerTls};
 use tokio::sync::watch;
 
-use crate::database::CopiedFile;
-use crate::lock;
+use crate::{database::CopiedFile, lock};
 use frame::{Frame, Handshake, Purpose};
 use queue::Queue;
 

@@ -6,15 +6,14 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use proa_etcd_api::url;
-use proa_net::tls::{ClientTls, STALE_FOR, Stream, in_words};
-use proa_net::{Socket, reach};
+use proa_transport::tls::{ClientTls, STALE_FOR, Stream, in_words};
+use proa_transport::{Socket, reach};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::frame::{ANSWER_BYTES, Purpose, Verdict};
-use super::queue::Queue;
-use super::{Incoming, Shared, dialing};
+use super::{Incoming, Shared, dialing, queue::Queue};
 use crate::metrics::METRICS;
 
 /// Longest wait for a connection and for its handshake.

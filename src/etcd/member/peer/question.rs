@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proa_etcd_api::etcdserverpb::{Member, MemberListResponse};
-use proa_net::Socket;
-use proa_net::tls::{ClientTls, Stream};
+use proa_transport::Socket;
+use proa_transport::tls::{ClientTls, Stream};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -27,8 +27,7 @@ const MAX_ANSWER_BYTES: u32 = 1 << 20;
 /// a round through the log.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Precedes the polling interval in [`Entry::Wait`]. It is part of the text because older releases reject
-/// unknown responses.
+/// Precedes the polling interval in the text of [`Entry::Wait`].
 const RETRY_HINT: &str = "; retrying in about ";
 /// The polling interval of a standby without a hint.
 pub const MIN_RETRY: Duration = Duration::from_secs(3);

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use proa_etcd_api::url;
 use proa_etcd_replica::eraftpb::{Message, MessageType};
-use proa_net::Socket;
-use proa_net::tls::{BlockingStream, ClientTls};
+use proa_transport::Socket;
+use proa_transport::tls::{BlockingStream, ClientTls};
 use sha2::{Digest, Sha256};
 
 use super::frame::{ANSWER_BYTES, Handshake, Verdict};

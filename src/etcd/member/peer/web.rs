@@ -15,16 +15,14 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use proa_net::Socket;
-use proa_net::tls::Stream;
+use proa_transport::{Socket, tls::Stream};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-use super::Shared;
-use super::frame::ORIGINAL;
 use super::question::{self, Known, Question};
+use super::{Shared, frame::ORIGINAL};
 use crate::answers::{method_not_allowed, not_found, respond, text, version};
 
 /// Longest time for a connection: whoever asks here has one question.

@@ -199,7 +199,7 @@ impl Monitor {
 
     /// Whether the other healthy voters are a majority.
     pub fn is_redundant(&self) -> bool {
-        // A leader of an older release does not say: assume that the others are healthy.
+        // Until the leader has reported, assume that the others are healthy.
         let others = self.voters.iter().filter(|voter| voter.id != self.id).count();
         self.verdict.map_or(others >= self.quorum(), |verdict| verdict.is_redundant)
     }
@@ -272,7 +272,7 @@ impl Monitor {
 
     /// The message that a paused member sends in each tick instead of answering heartbeats.
     ///
-    /// There is none for a leader of an older release, which would answer with entries.
+    /// There is none until the leader has reported.
     pub fn paused_report(&self) -> Option<Message> {
         let Standing { leader_id, term, .. } = self.standing;
         (self.is_paused() && leader_id != 0 && self.verdict.is_some()).then(|| {

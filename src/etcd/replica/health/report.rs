@@ -1,7 +1,7 @@
 //! Health reports in heartbeats and heartbeat responses.
 //!
-//! They use two fields that raft leaves at zero in these messages, so that older releases ignore
-//! them. `reject_hint` holds the flags below and the disk space; `index` holds a member id.
+//! They use two fields that raft leaves at zero in these messages.
+//! `reject_hint` holds the flags below and the disk space; `index` holds a member id.
 
 use raft::eraftpb::Message;
 
@@ -23,7 +23,7 @@ fn space(message: &Message) -> DiskSpace {
     SPACES[(message.reject_hint & SPACE_MASK) as usize]
 }
 
-/// What a follower says about itself. The default, a healthy member, is what an older release says.
+/// What a follower says about itself. The default is a healthy member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FollowerReport {
     pub(super) space: DiskSpace,

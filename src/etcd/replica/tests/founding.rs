@@ -48,7 +48,14 @@ struct World {
     air: BTreeMap<(u64, u64), (usize, Beacon)>,
     sent: u64,
     now_ms: u64,
+    /// The time within which each beacon, or a later one of its sender, reaches every machine.
+    reach_ms: u64,
+    /// When the first of the lost beacons since the last delivered one was sent, by sender and receiver.
+    lost_since_ms: BTreeMap<(usize, usize), u64>,
 }
+
+/// The reach with which two machines cannot both settle without hearing of the other.
+const REACH_MS: u64 = SETTLE_MS / 2 - BEACON_MS;
 
 /// How bad the network is, in percent and milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +79,8 @@ impl World {
                 standby: None,
             })
             .collect();
-        Self { random, machines, air: BTreeMap::new(), sent: 0, now_ms: 0 }
+        let (air, lost_since_ms) = (BTreeMap::new(), BTreeMap::new());
+        Self { random, machines, air, sent: 0, now_ms: 0, reach_ms: u64::MAX, lost_since_ms }
     }
 
     fn run(&mut self, duration_ms: u64, weather: Weather) {
@@ -124,10 +132,13 @@ impl World {
 
     fn broadcast(&mut self, from: usize, beacon: &Beacon, weather: Weather) {
         for to in (0..self.machines.len()).filter(|to| *to != from) {
-            if self.random.below(100) < weather.loss {
+            let since_ms = self.lost_since_ms.remove(&(from, to)).unwrap_or(self.now_ms);
+            let latest = since_ms.saturating_add(self.reach_ms);
+            if self.random.below(100) < weather.loss && self.now_ms + BEACON_MS <= latest {
+                self.lost_since_ms.insert((from, to), since_ms);
                 continue;
             }
-            let due = self.now_ms + self.random.below(weather.delay_ms + 1);
+            let due = latest.min(self.now_ms + self.random.below(weather.delay_ms + 1));
             self.sent += 1;
             self.air.insert((due, self.sent), (to, beacon.clone()));
         }
@@ -168,6 +179,10 @@ proptest! {
     ) {
         prop_assume!(count as usize >= size);
         let mut world = World::new(seed, count, size, spread_ms);
+        // With enough machines for two clusters, a run of lost beacons is a partition.
+        if count as usize >= 2 * size {
+            world.reach_ms = REACH_MS;
+        }
         world.run(20_000, Weather { loss, delay_ms, restarts });
         world.run(40_000, QUIET);
         let sets = world.sets();
@@ -190,6 +205,19 @@ proptest! {
         world.run(60_000, Weather { loss, delay_ms, restarts });
         world.run(20_000, QUIET);
         world.check_sets();
+    }
+}
+
+#[test]
+fn only_a_silence_beyond_the_reach_founds_two_clusters() {
+    let clusters = |reach_ms, spread_ms, seed| {
+        let mut world = World { reach_ms, ..World::new(seed, 2, 1, spread_ms) };
+        world.run(10_000, Weather { loss: 100, delay_ms: SETTLE_MS, restarts: 0 });
+        world.sets().len()
+    };
+    assert_eq!(clusters(SETTLE_MS + BEACON_MS, 0, 0), 2);
+    for seed in 0..500 {
+        assert_eq!(clusters(REACH_MS, 2 * SETTLE_MS, seed), 1, "seed {seed}");
     }
 }
 

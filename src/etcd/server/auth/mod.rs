@@ -16,12 +16,11 @@ mod tokens;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proa_etcd_api::EtcdError;
-use proa_etcd_api::command::auth_change::Change;
-use proa_etcd_api::command::{AuthChange, Command, Requester, TokenGrant, command::Op};
+use proa_etcd_api::command::{AuthChange, Command, Requester, TokenGrant};
+use proa_etcd_api::{EtcdError, command::auth_change::Change, command::command::Op};
 use proa_etcd_member::node::{Node, ReadView};
 use proa_etcd_store::{AuthState, Bounds, Need, Reply, authorise};
-use proa_net::tls::server::ClientName;
+use proa_transport::tls::server::ClientName;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request};
 

@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use proa_base::settings::{Settings, Source};
 use proa_etcd_api::url::{self, Address, is_on_network};
-use proa_net::listener::Listen;
-use proa_net::tls::Pass;
+use proa_transport::{listener::Listen, tls::Pass};
 
 use crate::auth::{AuthConfig, TokenKind};
-use crate::guests::Protected;
-use crate::metrics::Detail;
 use crate::settings::{PROGRAM, Settled, is_weak_suite};
-use crate::visitors::Visitors;
+use crate::{guests::Protected, metrics::Detail, visitors::Visitors};
+
 pub use start::{Cluster, Discovery, Fallback, Registration, SrvDomain, SrvRole, Start, V3Token};
 pub use tls::{PeerPlan, ServerPlan, unauthenticated_ports};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use proa_base::settings::Settings;
 use proa_etcd_api::url;
 use proa_etcd_client::Timeouts;
-use proa_net::tls::TlsFiles;
+use proa_transport::tls::TlsFiles;
 
 use super::BadConfig;
 

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use proa_base::settings::{Settings, checks};
 use proa_etcd_api::url;
-use proa_net::listener::Listen;
-use proa_net::tls::server::{PeerTls, ServerRules, ServerTls, Versions};
-use proa_net::tls::{ClientTls, Pass, TlsError, TlsFiles};
+use proa_transport::listener::Listen;
+use proa_transport::tls::server::{PeerTls, ServerRules, ServerTls, Versions};
+use proa_transport::tls::{ClientTls, Pass, TlsError, TlsFiles};
 
 use super::{BadConfig, Machine};
-use crate::self_signed::self_signed;
-use crate::settings::is_weak_suite;
+use crate::{self_signed::self_signed, settings::is_weak_suite};
 
 /// What the listeners of one kind are made with.
 #[derive(Clone, Debug, PartialEq, Eq)]

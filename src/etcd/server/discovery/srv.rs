@@ -2,8 +2,8 @@
 
 use proa_base::dns::Srv;
 use proa_etcd_api::url::{self, Address, Url};
-use proa_net::host::lookup as lookup_host;
-use proa_net::srv::{lookup, services};
+use proa_transport::host::lookup as lookup_host;
+use proa_transport::srv::{lookup, services};
 
 use super::DiscoveryError;
 use super::records::{Addresses, Kind, Own, cluster, cluster_with};

@@ -3,6 +3,9 @@
 //! Each scan occupies a thread and cannot be cancelled. After an outage, every machine reads its records at once.
 //! Hundreds of such threads would starve raft and the renewal of leases, and finish only after their clients had
 //! timed out. A queued scan costs nothing, and leaves the queue when its client gives up.
+//!
+//! Watchers that catch up do not queue: they must outrun the writers, or hundreds stay behind for a whole
+//! deployment.
 
 use std::sync::Arc;
 

@@ -10,8 +10,8 @@ use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use proa_etcd_api::url;
-use proa_net::tls::ClientTls;
-use proa_net::web::{Line, Proxies};
+use proa_transport::tls::ClientTls;
+use proa_transport::web::{Line, Proxies};
 use tokio::time::timeout;
 
 /// Longest time for one member's page.

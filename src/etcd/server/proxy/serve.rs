@@ -6,26 +6,20 @@ use std::sync::Arc;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use proa_etcd_member::answers::{method_not_allowed, not_found, respond};
-use proa_net::Socket;
-use proa_net::listener::{Listener, Server, Ticket};
-use proa_net::tls::server::ServerTls;
+use proa_transport::listener::{Listener, Server, Ticket};
+use proa_transport::{Socket, tls::server::ServerTls};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::Service as _;
 use tonic_prost::ProstCodec;
 
-use super::forward::Forwarder;
 use super::members::{Members, is_led};
-use super::messages;
-use super::registry::Registry;
 use super::renewals::{KeepAlive, Renewals};
-use super::watch::Watches;
-use crate::grpc::deadline::Deadline;
-use crate::grpc::pb::watch_server::WatchServer;
+use super::{forward::Forwarder, messages, registry::Registry, watch::Watches};
 use crate::listen::{CLIENT_LIMITS, Http2, METRICS_LIMITS, serve_http};
 use crate::metrics::{CONTENT_TYPE, Text};
-use crate::relay::exposure;
+use crate::{grpc::deadline::Deadline, grpc::pb::watch_server::WatchServer, relay::exposure};
 
 /// All that a proxy serves.
 pub struct Front {

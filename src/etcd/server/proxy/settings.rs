@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use proa_base::settings::{Program, Settings, checks, setting, switch};
-use proa_net::tls::TlsFiles;
+use proa_transport::tls::TlsFiles;
 
 use crate::settings::{domain, label};
 
@@ -168,7 +168,7 @@ pub fn listen_url(text: &str, scheme: &str) -> String {
 }
 
 fn address(text: &str) -> Result<(), String> {
-    listen_url(text, "http").parse::<proa_net::listener::Listen>().map(drop)
+    listen_url(text, "http").parse::<proa_transport::listener::Listen>().map(drop)
 }
 
 /// How this proxy tells others about itself.

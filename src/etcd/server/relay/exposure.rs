@@ -7,9 +7,9 @@ use std::io;
 
 use proa_base::net;
 use proa_etcd_api::url::{self, Address};
-use proa_net::reject::{Reason, reject};
-use proa_net::tls::{Pass, Stream, read_keys};
-use proa_net::{Socket, host};
+use proa_transport::reject::{Reason, reject};
+use proa_transport::tls::{Pass, Stream, read_keys};
+use proa_transport::{Socket, host};
 
 const REFUSAL: &str = "client certificate required: this proxy runs on a machine with a cluster key and \
     forwards unauthenticated requests only from that machine; connect to a member with --identity FILE";

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use proa_net::Socket;
-use proa_net::tls::{ClientTls, Pass, TlsError};
+use proa_transport::Socket;
+use proa_transport::tls::{ClientTls, Pass, TlsError};
 
 /// A certificate for each stack, by which the member knows whose reservations apply, and one for all other clients.
 #[derive(Clone)]

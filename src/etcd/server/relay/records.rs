@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use proa_etcd_api::url;
-use proa_net::Socket;
-use proa_net::srv::{Endpoint, clients};
-use proa_net::tls::{ClientTls, TlsFiles};
+use proa_transport::Socket;
+use proa_transport::srv::{Endpoint, clients};
+use proa_transport::tls::{ClientTls, TlsFiles};
 use tokio::time::timeout;
 
 /// Longest time for a member to show its certificate.

@@ -81,7 +81,7 @@ pub(crate) fn is_weak_suite(name: &str) -> bool {
 
 pub(super) fn suites(value: &str) -> Result<(), String> {
     let good: Vec<String> = list(value).into_iter().filter(|name| !is_weak_suite(name)).collect();
-    proa_net::tls::server::check_suites(&good.join(","))
+    proa_transport::tls::server::check_suites(&good.join(","))
 }
 
 pub(super) fn compaction_mode(value: &str) -> Result<(), String> {

@@ -3,7 +3,7 @@
 //! Source: `etcd --help` of 3.4 and 3.5, `embed.Config.AddFlags` of 3.6.
 
 use proa_base::settings::{Program, checks, setting, switch};
-use proa_net::tls::server::check_version;
+use proa_transport::tls::server::check_version;
 
 use super::rules::*;
 

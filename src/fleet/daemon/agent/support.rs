@@ -8,22 +8,14 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use proa_fleet_model::{
-    agent::{self, Action, Desired, Observed},
-    registry::{Detail, Millis},
-    service::{observation::parse_status, start_order},
-    unit_name::{UnitName, UnitType},
-};
+use proa_fleet_model::agent::{self, Action, Desired, Observed};
+use proa_fleet_model::registry::{Detail, Millis};
+use proa_fleet_model::unit_name::{UnitName, UnitType};
+use proa_fleet_model::{service::observation::parse_status, service::start_order};
+use proa_fleet_registry::config::Config;
 
-use crate::{
-    config::Config,
-    fence::Fence,
-    host,
-    reporter::States,
-    schedule::Schedule,
-    secrets::files::SecretFiles,
-    systemd::{Error, ServiceManager, unit_path},
-};
+use crate::systemd::{Error, ServiceManager, unit_path};
+use crate::{fence::Fence, host, reporter::States, schedule::Schedule, secret_files::SecretFiles};
 
 /// The age at which details are read again, although no signal has announced a change.
 const REFRESH: Duration = Duration::from_secs(30);

@@ -7,18 +7,12 @@ use std::collections::BTreeSet;
 use futures_util::{FutureExt, future::join_all};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use proa_fleet_model::{
-    api::{ApiError, Put, Unit, judge_put},
-    lookup::MAX_BATCH_UNITS,
-    txn::Txn,
-    unit_name::UnitName,
-};
+use proa_fleet_model::api::{ApiError, Put, Unit, judge_put};
+use proa_fleet_model::{lookup::MAX_BATCH_UNITS, txn::Txn, unit_name::UnitName};
+use proa_transport::http::{Body, MAX_BODY_BYTES, json};
 
 use super::{Api, no_store, reads::Excerpt, services};
-use crate::{
-    http::{Body, MAX_BODY_BYTES, json},
-    people::User,
-};
+use crate::people::User;
 
 impl Api {
     pub(super) async fn patch_units(

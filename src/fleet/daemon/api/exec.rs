@@ -8,15 +8,15 @@ use futures_util::stream;
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{self, Bytes, Incoming};
-use proa_fleet_model::api::ApiError;
+use proa_fleet_client::client;
 use proa_fleet_model::exec::{CONTENT_TYPE, Frame, SOCKET};
-use proa_fleet_model::unit_name::UnitName;
+use proa_fleet_model::{api::ApiError, unit_name::UnitName};
+use proa_transport::http::Body;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixStream, unix::OwnedWriteHalf};
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use super::{Api, FORWARD_TIMEOUT, FORWARDED, forward};
-use crate::{client, http::Body};
 
 /// Concurrent sessions on one machine. Each is a small process.
 const MAX_SESSIONS: usize = 32;

@@ -4,20 +4,13 @@ use http::{Response, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
-use proa_fleet_model::{
-    api::{ApiError, MACHINE_API_PORT},
-    cluster::Cluster,
-    lookup::failed_on,
-    unit_name::UnitName,
-};
-use proa_net::tls::TlsFiles;
+use proa_fleet_client::client::{self, Endpoint};
+use proa_fleet_model::api::{ApiError, MACHINE_API_PORT};
+use proa_fleet_model::{cluster::Cluster, lookup::failed_on, unit_name::UnitName};
+use proa_transport::{http::Body, tls::TlsFiles};
 
 use super::{Api, EXIT_STATUS, FORWARD_TIMEOUT, FORWARDED};
-use crate::{
-    client::{self, Endpoint},
-    http::Body,
-    journal_slots,
-};
+use crate::journal_slots;
 
 impl Api {
     /// Forwards a GET request.

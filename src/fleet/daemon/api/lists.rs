@@ -3,22 +3,17 @@
 use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Response, StatusCode};
-use proa_fleet_model::{
-    api::{self, ApiError, Machine, MachinePage, PageToken, Unit, UnitPage, UnitState, UnitStatePage},
-    cluster::Cluster,
-    lookup::Files,
-    registry::{PREFIX, states_prefix},
+use proa_fleet_model::api::{
+    self, ApiError, Machine, MachinePage, PageToken, Unit, UnitPage, UnitState, UnitStatePage,
 };
+use proa_fleet_model::registry::{PREFIX, states_prefix};
+use proa_fleet_model::{cluster::Cluster, lookup::Files};
+use proa_fleet_registry::{cache::Cache, store::Place};
+use proa_transport::http::{Body, json};
 use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{Api, OPEN, no_store};
-use crate::{
-    cache::Cache,
-    http::{Body, json},
-    people,
-    route::StateQuery,
-    store::Place,
-};
+use crate::{people, route::StateQuery};
 
 /// The age at which a list is read again even for a later page.
 const MAX_AGE: Duration = Duration::from_secs(60);

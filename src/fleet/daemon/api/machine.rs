@@ -3,16 +3,17 @@
 use http::{Method, Request, Response};
 use hyper::body::Incoming;
 use proa_base::ids::MachineId;
+use proa_fleet_client::client::{self, Endpoint};
 use proa_fleet_model::api::{ApiError, MACHINE_API_SOCKET};
 use proa_fleet_model::registry::{Key, PREFIX};
 use proa_fleet_model::service::name::Name;
+use proa_fleet_registry::store::Place;
+use proa_transport::delegation::{self, Principal};
+use proa_transport::http::Body;
 
-use super::forward::pass_through;
-use super::{Api, FORWARD_TIMEOUT, FORWARDED, broken, no_store, text};
-use crate::client::{self, Endpoint};
-use crate::delegation::{self, Principal};
+use super::{Api, FORWARD_TIMEOUT, FORWARDED, broken, forward::pass_through, no_store, text};
+use crate::journal;
 use crate::journal_slots::{self, Pool};
-use crate::{http::Body, journal, store::Place};
 
 impl Api {
     pub(super) async fn forward_to_machine(

@@ -2,17 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proa_fleet_model::{
-    api::{ApiError, Existing, is_dead},
-    cluster::Cluster,
-    lookup::{own_keys, referenced_keys},
-    registry::{Event, Key, Revision, schedule_prefix, states_prefix},
-    service::commands::check_unmanaged,
-    unit_name::UnitName,
-};
+use proa_fleet_model::api::{ApiError, Existing, is_dead};
+use proa_fleet_model::lookup::{own_keys, referenced_keys};
+use proa_fleet_model::registry::{Event, Key, Revision, schedule_prefix, states_prefix};
+use proa_fleet_model::{cluster::Cluster, service::commands::check_unmanaged, unit_name::UnitName};
+use proa_fleet_registry::store::Place;
 
 use super::{Api, no_store};
-use crate::store::Place;
 
 /// Some of the registry's records, all as of one revision.
 pub(super) struct Excerpt {

@@ -4,38 +4,30 @@ use std::collections::BTreeMap;
 
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
+use proa_base::cluster_version::{ClusterVersion, Feature};
 use proa_base::utc::now_unix_s;
-use proa_fleet_model::{
-    api::ApiError,
-    cluster::Cluster,
-    lookup::failed_on,
-    registry::{PREFIX, Revision},
-    service::{
-        backup,
-        certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX, orders},
-        commands,
-        container::{Confidential, SecretBytes},
-        lifecycle,
-        name::Name,
-        records::{CatalogKey, SecretId, SecretRecord},
-        status, store_prefixes,
-        submit::{self, MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Sealed, Submission},
-        volumes::{decisions, inventory, operations, request},
-    },
-    txn::Txn,
-    unit_name::{UnitName, with_default_type},
+use proa_fleet_model::api::ApiError;
+use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::lookup::failed_on;
+use proa_fleet_model::registry::{PREFIX, Revision};
+use proa_fleet_model::service::certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX, orders};
+use proa_fleet_model::service::container::{Confidential, SecretBytes};
+use proa_fleet_model::service::name::Name;
+use proa_fleet_model::service::records::{CatalogKey, SecretId, SecretRecord};
+use proa_fleet_model::service::submit::{
+    self, MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Sealed, Submission,
 };
+use proa_fleet_model::service::volumes::{decisions, inventory, operations, request};
+use proa_fleet_model::service::{backup, commands, lifecycle, status, store_prefixes};
+use proa_fleet_model::txn::Txn;
+use proa_fleet_model::unit_name::{UnitName, with_default_type};
+use proa_fleet_registry::secrets::{self, Vault};
+use proa_fleet_registry::{certificates, features, store::Place};
+use proa_transport::http::{Body, json, read_body_up_to};
 use serde::de::DeserializeOwned;
 
 use super::{Api, MAX_ATTEMPTS, contended, is_json, no_store};
-use crate::{
-    certificates,
-    http::{Body, json, read_body_up_to},
-    people::User,
-    route::ServiceRoute,
-    secrets::{self, Vault},
-    store::Place,
-};
+use crate::{people::User, route::ServiceRoute};
 
 const UNAUTHENTICATED: &str = "the cluster has no key, so other stacks can reach the reserved prefixes through \
     another machine; run proactl auth enable";
@@ -87,6 +79,13 @@ impl Scope {
 }
 
 impl Api {
+    async fn require(&self, feature: Feature<'_>) -> Result<(), ApiError> {
+        features::require(&self.store, feature)
+            .await
+            .map_err(no_store)?
+            .map_err(|refusal| ApiError::new(409, refusal))
+    }
+
     pub(super) async fn services(
         &self,
         user: &User,
@@ -108,6 +107,7 @@ impl Api {
                 return Ok(json(StatusCode::OK, &all.collect::<BTreeMap<_, _>>()));
             }
             ServiceRoute::StartOperation => {
+                self.require(Feature { name: "a volume operation", needs: ClusterVersion::OLDEST }).await?;
                 return self.start_operation(user, read(request, MAX_SECRET_BYTES).await?).await;
             }
             ServiceRoute::CancelOperation(id) => {
@@ -126,6 +126,7 @@ impl Api {
                 ));
             }
             ServiceRoute::Up(name) => {
+                self.require(Feature { name: "a deployment", needs: ClusterVersion::OLDEST }).await?;
                 let submission: Submission = read(request, MAX_SUBMISSION_BYTES).await?;
                 let operation = if submission.options.dry_run { "dry run of stack" } else { "deploy stack" };
                 user.change(operation, name.as_str(), self.up(name, &submission)).await

@@ -4,24 +4,17 @@ use std::{convert::Infallible, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proa_etcd_client::Error;
-use proa_fleet_model::{
-    engine::Policy,
-    planner::Planner,
-    registry::{LeaseId, Millis, Revision},
-    service::{plan::Step, schedule},
-};
+use proa_fleet_model::registry::{LeaseId, Millis, Revision};
+use proa_fleet_model::{engine::Policy, planner::Planner, service::plan::Step, service::schedule};
+use proa_fleet_registry::mirror::{Mirror, WatchLost};
+use proa_fleet_registry::{config::Config, store::Store};
 use tokio::{
     task::block_in_place,
     time::{Instant, sleep, timeout_at},
 };
 
 use super::RETRY_PAUSE;
-use crate::{
-    config::Config,
-    mirror::{Mirror, WatchLost},
-    store::Store,
-    watchdog,
-};
+use crate::watchdog;
 
 /// Between two full reads and plans, which are only a safeguard. One takes about a second for 10,000 units.
 const RESYNC: Duration = Duration::from_secs(1800);

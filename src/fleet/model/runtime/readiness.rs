@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::health_check;
 use crate::service::container::{HealthCheck, STATUS_NOT_READY, STATUS_READY};
 
-/// The file in a replica's runtime directory that shows that this release runs its readiness check.
+/// A file in a replica's runtime directory. A unit that version 0.2 has stored leaves rotation without it.
 pub const MARKER_FILE: &str = "readiness";
 /// Much shorter than a health check's, because clients wait for a failover to be noticed.
 const DEFAULT_INTERVAL_MS: u64 = 1_000;

@@ -20,12 +20,14 @@ pub fn redact(output: &str, confidential: &Confidential, secrets: &[Vec<u8>]) ->
         post_start,
         pre_stop,
         dump_command,
+        verify_command,
         // The container never sees them.
         routes: _,
         files,
     } = confidential;
     // The program's name is needed to understand "not found".
-    let arguments = [(entrypoint, 1), (command, 1), (dump_command, 1), (&health_check.test, 2)];
+    let arguments =
+        [(entrypoint, 1), (command, 1), (dump_command, 1), (verify_command, 1), (&health_check.test, 2)];
     let arguments = arguments.into_iter().chain(readiness.iter().map(|check| (&check.test, 2)));
     let hooks = post_start.iter().chain(pre_stop).flat_map(|hook| hook.environment.values());
     let arguments = arguments.flat_map(|(words, skip)| words.iter().flatten().skip(skip));

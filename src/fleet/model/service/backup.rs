@@ -44,6 +44,9 @@ pub struct Policy {
     /// The mount points whose content the dump stands for. It is not saved, and a restore removes it.
     #[serde(skip_serializing_if = "is_default")]
     pub dump_replaces: BTreeSet<String>,
+    /// Whether a restore drill starts the service. By default, it does if the service needs only its project.
+    #[serde(skip_serializing_if = "is_default")]
+    pub verify: Option<bool>,
 }
 
 /// The warning of `fleetctl up` for a stack whose data would be lost with its machine.

@@ -13,6 +13,9 @@ use super::{is_default, name::Name, network::Network, route_policy::Credentials}
 pub const SECRETS_DIRECTORY: &str = "/run/fleet/secrets";
 /// The file among a unit's secrets that holds its [`Confidential`] as JSON. It is absent if that is empty.
 pub const CONFIDENTIAL_FILE: &str = "_container";
+/// The extension of a directory beside a unit file that takes the place of its [`SECRETS_DIRECTORY`], for a unit that
+/// fleetd does not run.
+pub const OWN_SECRETS_EXTENSION: &str = "secrets";
 /// The limit for the environment and files of one service. Each version is stored whole.
 pub const MAX_CONFIDENTIAL_BYTES: usize = proa_volume_model::seed::MAX_BYTES;
 
@@ -186,6 +189,9 @@ pub struct Confidential {
     /// The command whose output goes into each backup.
     #[serde(skip_serializing_if = "is_default")]
     pub dump_command: Option<Vec<String>>,
+    /// The command that tests the restored data in a drill.
+    #[serde(skip_serializing_if = "is_default")]
+    pub verify_command: Option<Vec<String>>,
     /// The encrypted options of routes, by URL.
     #[serde(skip_serializing_if = "is_default")]
     pub routes: BTreeMap<String, Credentials>,

@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::container::{Container, Instance, Restart, RestartCondition};
-use crate::runtime::{hooks, readiness};
+use crate::runtime::hooks;
 use crate::unit_file::{UnitFile, UnitOption};
 
 const SECTION: &str = "X-Replica";
@@ -50,18 +50,6 @@ pub fn run(instance: &Instance) -> Vec<UnitOption> {
         // With Wants=, the start would wait for the store's quorum.
         let start = format!("-/usr/bin/systemctl start --job-mode=ignore-dependencies {PRE_STOP_TARGET}");
         options.extend([option("Unit", "After", PRE_STOP_TARGET), option("Service", "ExecStartPre", start)]);
-    }
-    if instance.container.has_readiness_check && instance.network.needs_netd() {
-        // A release without readiness checks would put the replica into rotation.
-        let marker = format!("/run/fleet-container/%n/{}", readiness::MARKER_FILE);
-        let drain = format!("-/bin/sh -c \"test -e {marker} || exec /usr/bin/netd drain %n\"");
-        options.push(option("Service", "ExecStartPost", drain));
-    }
-    if instance.network.has_policies() {
-        // A release without this unit would publish the routes without their access control.
-        let check = "test -e /usr/lib/systemd/system/netd-password.socket";
-        let refuse = "echo this release lacks the options of routes; exit 1";
-        options.push(option("Service", "ExecStartPre", format!("/bin/sh -c \"{check} || {{ {refuse}; }}\"")));
     }
     options.extend(restart(&instance.container.restart, instance.job));
     options.extend(section(instance));

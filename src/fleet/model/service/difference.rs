@@ -30,6 +30,7 @@ pub(super) fn fields(
         ("readiness check", before.readiness != after.readiness),
         ("hooks", (&before.post_start, &before.pre_stop) != (&after.post_start, &after.pre_stop)),
         ("dump command", before.dump_command != after.dump_command),
+        ("verify command", before.verify_command != after.verify_command),
         ("labels", before.labels != after.labels),
         ("ports", a.network.ports != b.network.ports),
         ("routes", a.network.routes != b.network.routes || before.routes != after.routes),

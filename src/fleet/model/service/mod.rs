@@ -31,7 +31,7 @@ pub mod stateful;
 pub mod status;
 pub mod store_prefixes;
 pub mod submit;
-mod template;
+pub mod template;
 pub mod unit_usage;
 mod upkeep;
 pub mod volumes;

@@ -1,4 +1,6 @@
 //! The condition of a replica, derived from the state that its machine reports.
+//!
+//! A stop is confirmed by launch number. A report that merely says "inactive" may be from before the start.
 
 use proa_base::ids::MachineId;
 use serde::{Deserialize, Serialize};

@@ -15,14 +15,12 @@ use crate::world::Search;
 /// The reason why a machine cannot take a replica. Of several, the last variant is the one to report.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum Unfit {
-    #[error("no machine runs a release that supports services")]
+    #[error("no eligible machine runs Proa 0.2 or later")]
     Unsupported,
     #[error("no machine meets the constraint {0}")]
     Constraint(String),
     #[error("every eligible machine already has another replica; add a machine, or scale the service down")]
     Peer,
-    #[error("every free machine runs a release without stateful services")]
-    Outdated,
     #[error("every eligible machine lacks its data or has an old copy; see fleetctl list-volumes")]
     Data,
     #[error("every eligible machine is unreachable")]
@@ -56,6 +54,7 @@ pub(super) struct MachineIndex {
 #[derive(Clone, Debug)]
 struct Machine {
     host: Host,
+    is_supported: bool,
     metadata: BTreeMap<String, String>,
     reserved: Resources,
     units: usize,
@@ -83,10 +82,16 @@ pub(super) struct Request<'a> {
 impl Machine {
     fn of(cluster: &Cluster, id: MachineId) -> Option<Self> {
         let catalog = cluster.catalog();
-        let host = cluster.machines().get(&id)?.as_ref()?.host.clone()?;
+        let record = cluster.machines().get(&id)?.as_ref()?;
+        let (host, is_supported) = (record.host.clone()?, record.is_supported());
         let units = cluster.units_on(id).filter(|unit| catalog.replica(unit).is_none()).count();
-        let mut machine =
-            Self { host, metadata: cluster.machine_metadata(id)?, reserved: Resources::default(), units };
+        let mut machine = Self {
+            host,
+            is_supported,
+            metadata: cluster.machine_metadata(id)?,
+            reserved: Resources::default(),
+            units,
+        };
         for key in catalog.replicas_on.get(&id).into_iter().flatten() {
             let replica = &catalog.replicas[key];
             if replica.phase != Phase::Completed {
@@ -209,10 +214,11 @@ impl<'a> Machines<'a> {
     fn fits(&self, id: MachineId, machine: &Machine, request: &Request) -> Result<(), Unfit> {
         let Placement { constraints, max_per_machine, reserve, .. } = request.placement;
         self.check(id, constraints.iter().chain(request.shared.iter().copied()))?;
-        match &request.site.peers {
-            Some(peers) if peers.contains(&id) => return Err(Unfit::Peer),
-            Some(_) if !machine.host.volumes && request.only.is_none() => return Err(Unfit::Outdated),
-            Some(_) | None => {}
+        if request.site.peers.as_ref().is_some_and(|peers| peers.contains(&id)) {
+            return Err(Unfit::Peer);
+        }
+        if request.only.is_none() && !machine.is_supported {
+            return Err(Unfit::Unsupported);
         }
         if !request.site.allows(id) {
             return Err(Unfit::Data);

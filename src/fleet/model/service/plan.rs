@@ -9,6 +9,11 @@
 //!    has confirmed that its predecessor has stopped.
 //! 3. A new version reaches more replicas only after the first ones have stayed healthy.
 //! 4. A working replica of a stateful service is replaced only while all the others are healthy.
+//!
+//! A replica is an ordinary unit with `MachineID=`. It is replaced and never moved, so updates, drains, failovers
+//! and rebalancing are one procedure. The leader keeps only timers in memory, and losing them only delays a step.
+//!
+//! A pull unit resolves an image's digest, so that mirrors, CAs and logins apply exactly as in every other pull.
 
 use std::cell::Cell;
 

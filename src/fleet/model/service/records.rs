@@ -6,7 +6,7 @@
 //! | `versions/<service>/<number>` | [`Version`] | API and engine |
 //! | `replicas/<service>/<number>` | [`Replica`] | engine |
 //! | `volumes/<id>` | [`VolumeRecord`] | engine and API |
-//! | `disks/<machine>` | [`proa_volume_model::disk::Disk`] | proad, engine and API |
+//! | `disks/<machine>` | [`proa_volume_model::disk::Disk`] | `proad worker`, engine and API |
 //! | `volume-work/<number>` | [`proa_volume_model::operation::Operation`] | API and engine |
 //! | `volume-work/survey` | [`proa_volume_model::disk::Survey`] | engine |
 //! | `secrets/<name>` | [`SecretRecord`] | API |
@@ -16,8 +16,6 @@
 //! | `timers/<unit>` | the time of the last run | engine |
 //! | `store-prefixes` | [`super::store_prefixes::Owners`] | engine |
 //! | `submissions` | unused; its revision serializes deploys and decisions about volumes | API and engine |
-//!
-//! Earlier releases log these keys as unreadable and otherwise ignore them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -109,7 +107,7 @@ pub struct ServiceRecord {
     pub stack: Name,
     /// The replica count, unless the service is global.
     pub replicas: u32,
-    /// Whether the service is global, for the network daemon. Earlier releases leave it out.
+    /// Whether the service is global, for the network daemon. Stored records may lack it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub global: Option<bool>,
     /// The version that all replicas should run.
@@ -132,7 +130,6 @@ pub struct ServiceRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     pub waiting: Option<Waiting>,
     /// The dependencies that `fleetctl up --no-deps` left out, each with the version that does not wait for it.
-    /// Earlier releases drop this field, and wait.
     #[serde(default, skip_serializing_if = "is_default")]
     pub skipped_dependencies: BTreeMap<Name, u32>,
     /// Set by `fleetctl down`. The record is deleted after the last replica has stopped.
@@ -228,7 +225,7 @@ pub struct Version {
     pub inspected: bool,
     /// The cause of the version.
     pub cause: Cause,
-    /// The version that `fleetctl restart` has copied. Earlier releases cannot parse another [`Cause`].
+    /// The version that `fleetctl restart` has copied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restart_of: Option<u32>,
     /// A store revision that the versions of one command have in common.

@@ -32,8 +32,7 @@ pub struct Route {
     pub credentials: Option<SecretId>,
 }
 
-/// The stored form of a [`Route`]. Earlier releases ignore the policy, and would admit everybody. So it hides the
-/// port from them: their proxy then responds with 503, and does not pass the request to a broader route either.
+/// The stored form of a [`Route`]. With a policy, the port is among the options.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredRoute {
@@ -169,7 +168,7 @@ impl Route {
         Self { location, tls, port: None, strip_prefix: false, policy: Policy::default(), credentials: None }
     }
 
-    /// Whether it has options that earlier releases lack.
+    /// Whether it has options beyond its port and prefix.
     pub fn has_policy(&self) -> bool {
         !is_default(&self.policy)
     }

@@ -2,13 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::backup::Policy;
 use super::container::{Confidential, Container, Mount};
-use super::name::Name;
-use super::network::Network;
-use super::store_prefixes::Prefix;
+use super::{backup::Policy, name::Name, network::Network, store_prefixes::Prefix};
 
 /// The services of one Compose project or unit file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +33,7 @@ pub struct Definition {
 
 /// The public part of one version of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(remote = "Self", rename_all = "camelCase", default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Spec {
     /// The program that each replica runs.
     #[serde(deserialize_with = "unwrap_workload")]
@@ -90,30 +87,7 @@ impl Spec {
     }
 }
 
-/// Earlier releases ignore unknown fields, and would give all stateful replicas the same volumes, drop the access
-/// control of a route or of keys, or run a scheduled job at once. So such a workload is wrapped in a variant that they
-/// cannot parse: their API refuses the service, and their planner leaves it alone.
-impl Serialize for Spec {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let variant = match (self.stateful, self.network.has_policies()) {
-            _ if self.schedule.is_some() || self.one_off => "triggered",
-            (true, _) => "stateful",
-            (false, true) => "routed",
-            (false, false) if !self.store_prefixes.is_empty() => "reserving",
-            (false, false) => return Self::serialize(self, serializer),
-        };
-        let mut json = Self::serialize(self, serde_json::value::Serializer).map_err(S::Error::custom)?;
-        json["workload"] = serde_json::json!({variant: json["workload"]});
-        json.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Spec {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::deserialize(deserializer)
-    }
-}
-
+/// Reads a workload, also one that version 0.2 has wrapped in the name of a feature.
 fn unwrap_workload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Workload, D::Error> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]

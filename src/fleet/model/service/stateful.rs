@@ -2,6 +2,9 @@
 //!
 //! A [`Spec`] stores the volumes once, and [`Spec::for_slot`] derives those of a slot. Slot 1 has the volumes that
 //! the service would have if it were not stateful, so a single replica keeps its data when that changes.
+//!
+//! A slot is planned like a service with one replica. Its volumes are ordinary ones, so moves, backups and the
+//! trash need no special case.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

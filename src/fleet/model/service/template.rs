@@ -58,7 +58,8 @@ pub(super) fn workload(stack: &Name, service: &Name, version: &Version, slot: u3
     options
 }
 
-fn instance(stack: &Name, service: &Name, version: &Version, slot: u32) -> Instance {
+/// The configuration of one slot's container.
+pub fn instance(stack: &Name, service: &Name, version: &Version, slot: u32) -> Instance {
     let spec = version.spec.for_slot(slot);
     let Spec { workload, job, network, .. } = &*spec;
     let mut container = match workload {

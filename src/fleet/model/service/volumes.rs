@@ -3,6 +3,9 @@
 //!
 //! A named volume is the same in all stacks. A path has a pin for each stack, because constraints may put two stacks
 //! that use `/data` on different machines.
+//!
+//! Pins only cache what the disks report. A volume without one is located by a survey of all machines, and a
+//! restore rebuilds them before fleetd starts.
 
 pub mod decisions;
 pub(super) mod deploy;

@@ -2,6 +2,8 @@
 //!
 //! The tables are rewritten only if their plan or their content in the kernel has changed. `netd run` repairs its
 //! own table after every other transaction, so two unconditional repairs would trigger each other forever.
+//!
+//! It is a process of its own, because its tables must exist from early boot, without a store.
 
 use std::{
     collections::BTreeSet,
@@ -15,30 +17,23 @@ use std::{
 
 use proa_base::{file, notify};
 use proa_fleet_model::service::network::Protocol;
-use proa_network_model::{
-    nftables::Table,
-    rotation::Rotation,
-    ruleset::{
-        self,
-        host::{self, Host},
-        policy::{Forward, Policy, listening_port},
-        user_data,
-    },
-};
+use proa_network_client::netlink::links;
+use proa_network_client::netlink::netfilter::Netfilter;
+use proa_network_client::netlink::nftables::Changes;
+use proa_network_client::{Context, Error, PROBLEM_FILE, status, sysctl, tolerate};
+use proa_network_model::ruleset::host::{self, Host};
+use proa_network_model::ruleset::policy::{Forward, Policy, listening_port};
+use proa_network_model::ruleset::{self, user_data};
+use proa_network_model::{nftables::Table, rotation::Rotation};
+use proa_system::systemd::systemctl;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{nft, settings};
-use crate::{
-    Context, Error,
-    daemon::report,
-    netlink::{links, netfilter::Netfilter, nftables::Changes},
-    status, sysctl, systemctl, tolerate,
-};
+use crate::daemon::report;
 
 const DIRECTORY: &str = "/run/proa/firewall";
 const INSTALLED_FILE: &str = "/run/proa/firewall/installed.json";
-const PROBLEM_FILE: &str = "/run/proa/firewall/problem";
 const PODMAN_NETWORKS: &str = "/var/lib/containers/networks";
 const PODMAN_TABLE: &str = "netavark";
 /// The longest delay after a change of the interfaces or of a daemon's port. A change of the rules is an event.
@@ -62,7 +57,7 @@ struct Installed {
 /// Keeps the rules installed until the process is killed. They stay in place afterwards.
 ///
 /// # Errors
-/// If a flag is invalid or the kernel has no nftables. Other failures are logged, and reported by [`problem`].
+/// If a flag is invalid or the kernel has no nftables. Other failures are logged, and reported in the status.
 pub fn run(args: &[String], listeners: Listeners) -> Result<Infallible, Error> {
     let (policy, ignored) = settings::load(args)?;
     // The daemons wait for this unit, which is worth the time only if their ports are restricted.
@@ -110,11 +105,6 @@ pub fn apply(listeners: Listeners) -> Result<(), Error> {
         Ok(None) | Err(_) => with_ports(settings::load(&[])?.0, listeners),
     };
     reconcile(&Netfilter::open().context("open a netfilter socket")?, policy, &mut None)
-}
-
-/// The reason why the rules are not as configured.
-pub fn problem() -> Option<String> {
-    fs::read_to_string(PROBLEM_FILE).ok().filter(|text| !text.is_empty())
 }
 
 fn with_ports(mut policy: Policy, listeners: Listeners) -> Policy {
@@ -212,7 +202,7 @@ impl OtherTables {
         if self.had_podman_table && !has_podman_table {
             tracing::warn!("reloading docker.service, because another program has deleted its rules");
             // It fails if the unit has been stopped, which also deletes the table.
-            let _ = systemctl(["--no-block", "reload", "docker.service"]);
+            let _ = systemctl(&["--no-block", "reload", "docker.service"]);
         }
         *self = Self { generation, had_podman_table: has_podman_table };
         Ok(())

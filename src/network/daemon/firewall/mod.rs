@@ -1,25 +1,22 @@
 //! The only code that changes Proa's nftables rules. This module installs the service network's table, restores it
 //! after changes by others, and deletes stale conntrack entries. [`host`] does the same for the other tables.
+//!
+//! Provisioning and the container engine leave their inputs in files, and run `netd apply-firewall` where they
+//! must not continue without the rules.
+//!
+//! The tables have no owner flag. That would protect them from `nft flush ruleset`, but a ruleset that an
+//! operator has saved could not be loaded again.
 
 pub mod host;
 pub mod settings;
 
-use std::{
-    io::{self, Write},
-    net::SocketAddrV4,
-    process::{Command, Stdio},
-};
+use std::{io, net::SocketAddrV4, process::Command};
 
-use proa_network_model::{
-    nftables::Table,
-    reset,
-    rotation::{Flow, Rotation},
-    ruleset,
-    state::State,
-};
+use proa_network_client::netlink::netfilter::Netfilter;
+use proa_network_model::rotation::{Flow, Rotation};
+use proa_network_model::{nftables::Table, reset, ruleset, state::State};
+use proa_system::command::{self, QUERY_TIMEOUT};
 use socket2::{Domain, Protocol, Socket, Type};
-
-use crate::netlink::netfilter::Netfilter;
 
 /// The installed rules.
 pub(crate) struct Firewall {
@@ -85,16 +82,7 @@ impl Firewall {
 
 /// Runs a script as one transaction.
 fn nft(script: &str) -> io::Result<()> {
-    let mut nft =
-        Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    // nft reads all of its input before it reports errors.
-    let written = nft.stdin.take().expect("stdin is a pipe").write_all(script.as_bytes());
-    let output = nft.wait_with_output()?;
-    if !output.status.success() {
-        let message: String = String::from_utf8_lossy(&output.stderr).chars().take(1000).collect();
-        return Err(io::Error::other(format!("nft failed ({}): {}", output.status, message.trim())));
-    }
-    written
+    command::pipe(Command::new("nft").args(["-f", "-"]), script.as_bytes(), QUERY_TIMEOUT).map(drop)
 }
 
 /// Makes the clients of deleted flows send a packet, which is answered with a reset.

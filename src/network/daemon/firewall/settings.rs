@@ -1,12 +1,9 @@
 //! The `firewall.*` settings.
 
-use proa_base::{
-    cmdline,
-    settings::{Program, review, setting},
-};
+use proa_base::cmdline;
+use proa_base::settings::{Program, review, setting};
+use proa_network_client::Error;
 use proa_network_model::ruleset::policy::{Forward, Networks, Policy, parse_networks, parse_ports};
-
-use crate::Error;
 
 /// The table of settings.
 pub const PROGRAM: Program = Program {

@@ -7,19 +7,13 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, Key, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use proa_base::utc::now_unix_s;
-use proa_fleet_daemon::certificates::{CertificateStore, Error, parse, renewal_id};
-use proa_fleet_model::{
-    service::{
-        catalog::Catalog,
-        certificates::{
-            ACCOUNT_SECRET,
-            orders::{self, Failure, ORDER_TIMEOUT_S, Schedule, Scope},
-        },
-        container::SecretBytes,
-        records::{SecretId, SecretRecord},
-    },
-    txn::Op,
-};
+use proa_fleet_model::service::catalog::Catalog;
+use proa_fleet_model::service::certificates::ACCOUNT_SECRET;
+use proa_fleet_model::service::certificates::orders::{self, Failure, ORDER_TIMEOUT_S, Schedule, Scope};
+use proa_fleet_model::service::container::SecretBytes;
+use proa_fleet_model::service::records::{SecretId, SecretRecord};
+use proa_fleet_model::txn::Op;
+use proa_fleet_registry::certificates::{CertificateStore, Error, parse, renewal_id};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -10,15 +10,11 @@ use http::{Request, StatusCode, header};
 use http_body_util::Limited;
 use hyper::{body::Bytes, client::conn::http1};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
-use proa_base::cli::chain;
-use proa_fleet_daemon::certificates::Error;
-use proa_net::{
-    tls::{ClientTls, TlsFiles},
-    web::{Line, Proxies, Target},
-};
+use proa_base::{cli::chain, utc::now_unix_s};
+use proa_fleet_registry::certificates::Error;
+use proa_transport::tls::{ClientTls, TlsFiles};
+use proa_transport::web::{Line, Proxies, Target};
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
-
-use proa_base::utc::now_unix_s;
 
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 

@@ -7,12 +7,9 @@ use std::{
 };
 
 use proa_base::utc::now_unix_s;
-use proa_fleet_daemon::certificates::{CertificateStore, Error, parse};
-use proa_fleet_model::service::{
-    catalog::Catalog,
-    certificates::{choose, covered_names, next_change_unix_s},
-    records::SecretId,
-};
+use proa_fleet_model::service::certificates::{choose, covered_names, next_change_unix_s};
+use proa_fleet_model::{service::catalog::Catalog, service::records::SecretId};
+use proa_fleet_registry::certificates::{CertificateStore, Error, parse};
 use proa_network_model::addresses::default_host;
 use tokio::{sync::watch, time::sleep};
 

@@ -3,8 +3,10 @@
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use proa_base::file;
-use proa_fleet_daemon::certificates::{CertificateStore, Error};
-use proa_fleet_model::service::{container::Confidential, records::SecretId, route_policy::AllCredentials};
+use proa_fleet_model::service::container::Confidential;
+use proa_fleet_model::service::records::SecretId;
+use proa_fleet_model::service::route_policy::AllCredentials;
+use proa_fleet_registry::certificates::{CertificateStore, Error};
 use tokio::{sync::watch, time::timeout};
 
 use crate::daemon::report;

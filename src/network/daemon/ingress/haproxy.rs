@@ -15,14 +15,13 @@ use std::{
 };
 
 use proa_base::{file, notify};
+use proa_network_client::PROXY_SOCKET;
 use proa_network_model::proxy::{PROXY_ID, Upstream, constant_files};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::certificates::Certificates;
 
 const DIRECTORY: &str = "/run/netd/proxy";
-/// The socket of HAProxy's runtime API.
-pub const ADMIN_SOCKET: &str = "/run/netd-proxy/admin.sock";
 const LIST: &str = "/run/netd/proxy/certificates.list";
 /// A self-signed certificate for hosts that have none yet.
 const FALLBACK: &str = "/run/netd/proxy/fallback.crt";
@@ -112,7 +111,7 @@ pub fn set_handed_over(address: Option<std::net::Ipv4Addr>) -> io::Result<()> {
 }
 
 fn systemctl(arguments: &[&str]) -> io::Result<()> {
-    crate::systemctl(arguments.iter().copied().chain(["--no-block", "netd-proxy.service"]))
+    proa_system::systemd::systemctl(&[arguments, &["--no-block", "netd-proxy.service"]].concat())
 }
 
 fn stop() -> io::Result<()> {
@@ -235,7 +234,7 @@ fn connect() -> io::Result<UnixStream> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_read_timeout(Some(COMMAND_TIMEOUT))?;
     socket.set_write_timeout(Some(COMMAND_TIMEOUT))?;
-    socket.connect(&SockAddr::unix(ADMIN_SOCKET)?)?;
+    socket.connect(&SockAddr::unix(PROXY_SOCKET)?)?;
     Ok(socket.into())
 }
 

@@ -9,16 +9,18 @@ mod renewal_info;
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use proa_fleet_daemon::certificates::CertificateStore;
 use proa_fleet_model::service::records::SecretId;
+use proa_fleet_registry::certificates::CertificateStore;
+use proa_network_client::Error;
 use proa_network_model::proxy::{Routes, wanted_records};
 use proa_network_model::{addresses, floating::Role, state::State};
 use tokio::sync::watch;
 
-use crate::{Error, config::Config, daemon::report};
+use crate::{config::Config, daemon::report};
 use certificates::Certificates;
 use haproxy::Haproxy;
-pub use haproxy::{ADMIN_SOCKET, is_configured};
+
+pub use haproxy::is_configured;
 
 /// The number of machines that compete for ACME orders.
 const ACME_MACHINES: usize = 3;

@@ -4,8 +4,8 @@ use std::{ops::Range, time::Duration};
 
 use http::Request;
 use instant_acme::{BodyWrapper, HttpClient};
-use proa_fleet_daemon::certificates::Error;
 use proa_fleet_model::service::certificates::orders::RenewalInfo;
+use proa_fleet_registry::certificates::Error;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::timeout;
@@ -69,7 +69,7 @@ mod tests {
         (leaf.serial_number, leaf.use_authority_key_identifier_extension) = (Some(0x8765_4321.into()), true);
         let issuer = Issuer::new(issuer, KeyPair::generate().unwrap());
         let pem = leaf.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap().pem();
-        let id = proa_fleet_daemon::certificates::renewal_id(pem.as_bytes());
+        let id = proa_fleet_registry::certificates::renewal_id(pem.as_bytes());
         assert_eq!(id.unwrap(), "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE");
     }
 }

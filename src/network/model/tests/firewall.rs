@@ -3,7 +3,6 @@
 use super::*;
 use crate::{
     ports::{self, Ports, Sockets},
-    range::Registration,
     rotation::Listener,
     ruleset::{
         host::{self, Host, Link},
@@ -93,15 +92,6 @@ fn a_bridge_with_another_kind_of_port_is_not_trusted_like_containers() {
     assert_eq!(rules(&host, "forward", "iifname {"), [r#"iifname { "apps", "docker0" } accept"#]);
     assert_eq!(rules(&host, "forward", "lan"), [r#"iifname "lan" oifname "lan" accept"#]);
     assert!(!host::plan(&host)[0].render().contains("evil"));
-}
-
-#[test]
-fn only_a_cluster_that_never_had_an_earlier_release_gets_the_new_range() {
-    let initial =
-        |records: Value| Range::initial(&serde_json::from_value::<Vec<Registration>>(records).unwrap());
-    let new = json!({ "id": "a", "discovers_range": true });
-    assert_eq!(initial(json!([new, new])).to_string(), "10.56.0.0/14");
-    assert_eq!(initial(json!([new, { "id": "b" }])).to_string(), "10.212.0.0/14");
 }
 
 #[test]

@@ -9,10 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
-use crate::{
-    liveness::Topology,
-    mesh::{Mesh, Packets},
-};
+use crate::mesh::{Mesh, Packets};
 
 /// The machines begin their rounds in this many different phases.
 const PHASES: usize = 4;
@@ -229,18 +226,6 @@ fn a_machine_that_has_never_responded_is_no_suspect() {
     }
     assert_eq!(mesh.liveness.unreachable(), [subnet(2)].into());
     assert_eq!(mesh.liveness.suspects(&state).machines, []);
-}
-
-#[test]
-fn one_reachable_machine_of_an_earlier_release_keeps_the_full_mesh() {
-    let mut state = state_of(50);
-    assert_eq!(Topology::of(&state), Topology::Sparse);
-    let mut record = serde_json::to_value(machine("7")).unwrap();
-    record.as_object_mut().unwrap().remove("supportsSparse").unwrap();
-    state.cluster.subnets.insert(subnet(7), serde_json::from_value(record).unwrap());
-    assert_eq!(Topology::of(&state), Topology::FullMesh);
-    state.unreachable.insert(subnet(7));
-    assert_eq!(Topology::of(&state), Topology::Sparse);
 }
 
 #[test]

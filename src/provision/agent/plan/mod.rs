@@ -1,4 +1,7 @@
 //! Reduces a configuration to files, directories and links. Planning reads the machine and changes nothing.
+//!
+//! Users and unit states become files and links too, instead of runs of useradd and systemctl. The whole change
+//! can be checked before the first write, and `proactl config apply` reverts it like any other.
 
 mod accounts;
 pub mod parameters;

@@ -3,22 +3,16 @@
 use std::{fmt, time::Duration};
 
 use proa_base::text::printable;
-use proa_update_model::reboot::{
-    concurrency::{Concurrency, fixed_key},
-    fleetlock,
-    lease::{Phase, Record, Standing, holder_key, intent_key, standing},
-    semaphore::Semaphore,
-};
+use proa_etcd_client::txn::{delete, missing, put};
+use proa_update_model::reboot::concurrency::{Concurrency, fixed_key};
+use proa_update_model::reboot::lease::{Phase, Record, Standing, holder_key, intent_key, standing};
+use proa_update_model::{reboot::fleetlock, reboot::semaphore::Semaphore};
 use serde::Serialize;
 
+use super::round::{Asked, Outcome, Rounds, now_unix_s, tell};
+use super::store::{forget, put_without_lease};
+use super::{Error, Store, config::Config};
 use crate::systemd;
-
-use super::{
-    Error, Store,
-    config::Config,
-    round::{Asked, Outcome, Rounds, now_unix_s, tell},
-    store::{delete, forget, missing, put, put_without_lease},
-};
 
 /// Between two rounds of a reboot that a person waits for.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -149,7 +143,7 @@ pub async fn lock(store: &Store, group: &str, holder: &str) -> Result<(), Error>
     let holds = store.lock(group).await?.semaphore.holders().iter().any(|other| other == holder);
     if !holds && standing(records.machines.get(holder)) == Standing::GivenUp {
         // The lock was taken from it earlier; by that record this one would be, too.
-        ops.push(delete(&intent_key(holder)));
+        ops.push(delete(intent_key(holder)));
     }
     let guards = vec![missing(&key), records.unchanged(&intent_key(holder))];
     let is_marked = store.commit(guards, ops).await?;
@@ -179,7 +173,7 @@ pub async fn set_max(store: &Store, group: &str, max: i64) -> Result<String, Err
     Semaphore::default().set_max(max)?;
     // Any other maximum is evidently an operator's. First, so that the lock never scales in between.
     if group.is_empty() && max == 1 {
-        store.commit(Vec::new(), vec![put(&fixed_key(), Vec::new(), 0)]).await?;
+        store.commit(Vec::new(), vec![put(fixed_key(), Vec::new(), 0)]).await?;
     }
     let (before, after): (Semaphore, Semaphore) =
         store.change(group, |lock| lock.set_max(max).map(Some)).await??;
@@ -192,7 +186,7 @@ pub async fn set_max(store: &Store, group: &str, max: i64) -> Result<String, Err
 /// The store does not respond.
 pub async fn set_max_auto(store: &Store) -> Result<String, Error> {
     let (before, _) = store.change("", |lock| lock.set_max(1).map(Some)).await??;
-    store.commit(Vec::new(), vec![delete(&fixed_key())]).await?;
+    store.commit(Vec::new(), vec![delete(fixed_key())]).await?;
     Ok(format!("Old-Max: {}\nMax: auto\n", before.max))
 }
 

@@ -3,16 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use proa_base::notify::notify;
-use proa_net::tls::{Door, Pass};
-use proa_update_model::reboot::{gate::Why, pacing};
+use proa_transport::tls::{Door, Pass};
+use proa_update_model::{reboot::gate::Why, reboot::pacing};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{
-    Error, Store,
-    config::{Config, Strategy},
-    fleetlock,
-    round::{Asked, Outcome, Rounds},
-};
+use super::config::{Config, Strategy};
+use super::round::{Asked, Outcome, Rounds};
+use super::{Error, Store, fleetlock};
 use crate::watchdog;
 
 /// After the lock was given back without a reboot: others have a turn.

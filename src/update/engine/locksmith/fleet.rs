@@ -4,8 +4,8 @@ use std::path::Path;
 
 use http::Method;
 use proa_etcd_api::url::{Address, Url};
-use proa_net::web::ask::{Answer, Place, ask};
-use proa_update_model::reboot::{disruption::Disruption, gate::Drain};
+use proa_transport::web::ask::{Answer, Place, ask};
+use proa_update_model::{reboot::disruption::Disruption, reboot::gate::Drain};
 use serde::{Deserialize, Serialize};
 
 use super::Error;

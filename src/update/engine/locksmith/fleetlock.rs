@@ -5,12 +5,9 @@ use std::{io, sync::Arc, time::Duration};
 use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use proa_net::{
-    Socket, host,
-    listener::{Limits, Server, Ticket, http::serve_http1},
-    reject::{Reason, reject},
-    tls::{Door, server::ServerTls},
-};
+use proa_transport::listener::{Limits, Server, Ticket};
+use proa_transport::reject::{Reason, reject};
+use proa_transport::{Socket, host, listener::http::serve_http1, tls::Door, tls::server::ServerTls};
 use proa_update_model::reboot::fleetlock::{
     MAX_BODY_BYTES, Refusal, Verdict, apply, client, judge, operation,
 };
@@ -131,7 +128,7 @@ async fn serve_one(request: Request<Incoming>, store: &Store) -> Result<(), Refu
 
 /// The caller's name and role for the audit log; its address if it has no identity.
 fn caller(request: &Request<Incoming>) -> (String, &'static str) {
-    let guest = request.extensions().get::<proa_net::tls::Guest>();
+    let guest = request.extensions().get::<proa_transport::tls::Guest>();
     let address = request.extensions().get::<std::net::SocketAddr>().map(|peer| peer.ip().to_string());
     let name = guest.and_then(|guest| guest.name.clone()).or(address).unwrap_or_default();
     (name, guest.map_or("anonymous", |guest| guest.role.as_str()))

@@ -3,7 +3,6 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Stdio,
     sync::Arc,
     time::Duration,
 };
@@ -163,13 +162,11 @@ impl Bus {
         };
         let Err(first) = asked else { return Ok(()) };
         // systemd has a socket of its own, and its own tool knows it.
-        let mut command = tokio::process::Command::new("systemctl");
-        command.args(["--no-block", "reboot"]).stdin(Stdio::null()).stdout(Stdio::null());
-        match command.status().await {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(Error::Reboot(format!("{first}; systemctl reboot failed: {status}"))),
-            Err(error) => Err(Error::Reboot(format!("{first}; cannot run systemctl: {error}"))),
-        }
+        let second =
+            tokio::task::spawn_blocking(|| proa_system::systemd::systemctl(&["--no-block", "reboot"])).await;
+        second
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| Error::Reboot(format!("{first}; {error}")))
     }
 }
 

@@ -4,12 +4,10 @@ use std::{net::IpAddr, time::Duration};
 
 use futures_util::future::join_all;
 use proa_base::net;
-use proa_etcd_api::{
-    etcdserverpb::{Member, MemberListRequest, MoveLeaderRequest, StatusRequest},
-    url::{self, Address},
-};
+use proa_etcd_api::etcdserverpb::{Member, MemberListRequest, MoveLeaderRequest, StatusRequest};
+use proa_etcd_api::url::{self, Address};
 use proa_etcd_client::Timeouts;
-use proa_net::host::lookup;
+use proa_transport::host::lookup;
 use proa_update_model::reboot::quorum::{Own, Place, Voter, own};
 use tokio::time::timeout;
 

@@ -7,24 +7,18 @@ use std::{
 
 use proa_base::wall::wall_s;
 use proa_etcd_client::KeepAlive;
-use proa_update_model::reboot::{
-    concurrency::progress_key,
-    gate::{Drain, Sight, Step, Why, next},
-    lease::{self, Intent, Phase, Reap, Standing, holder_key, intent_key, suspect_key, turn_key},
-    pacing::Pacing,
-    window,
+use proa_etcd_client::txn::{delete, exists, missing, put};
+use proa_update_model::reboot::gate::{Drain, Sight, Step, Why, next};
+use proa_update_model::reboot::lease::{
+    self, Intent, Phase, Reap, Standing, holder_key, intent_key, suspect_key, turn_key,
 };
+use proa_update_model::{reboot::concurrency::progress_key, reboot::pacing::Pacing, reboot::window};
 
-use super::{
-    Error,
-    config::{Config, Strategy},
-    fleet,
-    machine::{self, Bus},
-    members::{self, Members},
-    store::{
-        Lock, Records, Store, delete, exists, forget, json, missing, put, put_intent, put_suspect, put_turn,
-    },
-};
+use super::config::{Config, Strategy};
+use super::machine::{self, Bus};
+use super::members::{self, Members};
+use super::store::{Lock, Records, Store, forget, json, put_intent, put_suspect, put_turn};
+use super::{Error, fleet};
 
 /// Who wants the reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -302,7 +296,7 @@ impl Rounds {
     async fn reap(&self, reap: Reap, lock: &Lock, records: &Records) -> Result<(), Error> {
         match reap {
             Reap::Fence { holder, intent, suspect } => {
-                let guards = vec![missing(&holder_key(&holder)), records.unchanged(&intent_key(&holder))];
+                let guards = vec![missing(holder_key(&holder)), records.unchanged(&intent_key(&holder))];
                 let mut ops = vec![put_intent(&holder, &intent), put_turn(&self.config.machine)];
                 ops.extend(suspect.as_ref().map(put_suspect));
                 if self.store.commit(guards, ops).await? {
@@ -340,7 +334,7 @@ impl Rounds {
         }
         let me = &self.config.machine;
         let guards =
-            vec![exists(&holder_key(me)), records.unchanged(&intent_key(me)), records.unchanged(&turn_key())];
+            vec![exists(holder_key(me)), records.unchanged(&intent_key(me)), records.unchanged(&turn_key())];
         let ops = vec![put_intent(me, intent), put_turn(me)];
         if self.store.commit(guards, ops).await? {
             tracing::info!("rebooting{}", into(&intent.version));

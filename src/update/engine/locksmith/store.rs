@@ -5,20 +5,16 @@ use std::{collections::BTreeMap, io::ErrorKind, time::Duration};
 
 use http::Method;
 use proa_base::percent;
-use proa_etcd_api::{
-    etcdserverpb::{
-        Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-        RequestOp, TxnRequest, compare, request_op,
-    },
-    mvccpb::KeyValue,
-};
+use proa_etcd_api::etcdserverpb::{Compare, LeaseGrantRequest, LeaseRevokeRequest, RequestOp};
+use proa_etcd_api::mvccpb::KeyValue;
+use proa_etcd_client::txn::{self, delete, put};
 use proa_etcd_client::{Client, KeepAlive, Timeouts};
-use proa_net::web::ask::{Answer, Place, ask};
-use proa_update_model::reboot::{
-    concurrency::{Concurrency, Progress, fixed_key, progress_key},
-    lease::{Intent, PREFIX, Record, Suspect, holder_key, intent_key, suspect_key, turn_key},
-    semaphore::{Semaphore, key},
+use proa_transport::web::ask::{Answer, Place, ask};
+use proa_update_model::reboot::concurrency::{Concurrency, Progress, fixed_key, progress_key};
+use proa_update_model::reboot::lease::{
+    Intent, PREFIX, Record, Suspect, holder_key, intent_key, suspect_key, turn_key,
 };
+use proa_update_model::reboot::semaphore::{Semaphore, key};
 use serde::Deserialize;
 
 use super::Error;
@@ -241,18 +237,13 @@ impl Store {
     }
 
     async fn range(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
-        let (key, range_end) = proa_etcd_client::prefix_range(prefix.as_bytes());
-        let mut request = RangeRequest { key, range_end, limit: PAGE_RECORDS, ..RangeRequest::default() };
         let mut all = Vec::new();
-        loop {
-            let page = self.client.range(request.clone()).await?;
-            all.extend(page.kvs);
-            let Some(last) = all.last().filter(|_| page.more) else { return Ok(all) };
-            request.key = [&last.key[..], b"\0"].concat().into();
-            if request.revision == 0 {
-                request.revision = page.header.map_or(0, |header| header.revision);
-            }
-        }
+        let take = |page| {
+            all.extend(page);
+            Ok::<_, Error>(())
+        };
+        self.client.scan(txn::under(prefix), PAGE_RECORDS, take).await?;
+        Ok(all)
     }
 
     /// Does all or nothing; `false` when a guard failed.
@@ -260,8 +251,7 @@ impl Store {
     /// # Errors
     /// When the store does not answer.
     pub async fn commit(&self, guards: Vec<Compare>, ops: Vec<RequestOp>) -> Result<bool, Error> {
-        let request = TxnRequest { compare: guards, success: ops, failure: Vec::new() };
-        Ok(self.client.txn(request).await?.succeeded)
+        Ok(self.client.commit(guards, ops).await?.is_some())
     }
 
     /// Writes what a machine has in mind, and its key under a new lease: that lease, or
@@ -280,7 +270,7 @@ impl Store {
         let request = LeaseGrantRequest { ttl, ..LeaseGrantRequest::default() };
         let lease = self.client.lease_grant(request).await?.id;
         let guards = vec![records.unchanged(&intent_key(machine))];
-        let key = put(&holder_key(machine), machine.as_bytes().to_vec(), lease);
+        let key = put(holder_key(machine), machine.as_bytes().to_vec(), lease);
         if self.commit(guards, vec![key, put_intent(machine, intent)]).await? {
             return Ok(Some(lease));
         }
@@ -336,7 +326,7 @@ impl Store {
         }
         for key in &keys {
             // The release starts with one machine again.
-            self.commit(Vec::new(), vec![delete(key), delete(&progress_key())]).await?;
+            self.commit(Vec::new(), vec![delete(key), delete(progress_key())]).await?;
         }
         Ok(keys.len())
     }
@@ -379,75 +369,34 @@ impl Records {
 
     /// That a key is as it was read, which may be absent.
     pub fn unchanged(&self, key: &str) -> Compare {
-        let revision = self.revisions.get(key).copied().unwrap_or(0);
-        let union = compare::TargetUnion::ModRevision(revision);
-        guard(key, compare::CompareTarget::Mod, compare::CompareResult::Equal, union)
+        txn::modified_at(key, self.revisions.get(key).copied().unwrap_or(0))
     }
-}
-
-/// That a key does not exist.
-pub fn missing(key: &str) -> Compare {
-    let union = compare::TargetUnion::CreateRevision(0);
-    guard(key, compare::CompareTarget::Create, compare::CompareResult::Equal, union)
-}
-
-/// That a key exists.
-pub fn exists(key: &str) -> Compare {
-    let union = compare::TargetUnion::CreateRevision(0);
-    guard(key, compare::CompareTarget::Create, compare::CompareResult::Greater, union)
-}
-
-fn guard(
-    key: &str,
-    target: compare::CompareTarget,
-    result: compare::CompareResult,
-    union: compare::TargetUnion,
-) -> Compare {
-    Compare {
-        result: result.into(),
-        target: target.into(),
-        key: key.to_owned().into(),
-        target_union: Some(union),
-        ..Compare::default()
-    }
-}
-
-/// Writes a key, under a lease unless that is 0.
-pub fn put(key: &str, value: Vec<u8>, lease: i64) -> RequestOp {
-    let put = PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..PutRequest::default() };
-    RequestOp { request: Some(request_op::Request::RequestPut(put)) }
 }
 
 /// Says that the lock is held in the name of a machine until somebody gives it back: a key that
 /// no lease ends.
 pub fn put_without_lease(machine: &str) -> RequestOp {
-    put(&holder_key(machine), machine.as_bytes().to_vec(), 0)
-}
-
-/// Removes a key, if it is there.
-pub fn delete(key: &str) -> RequestOp {
-    let delete = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
-    RequestOp { request: Some(request_op::Request::RequestDeleteRange(delete)) }
+    put(holder_key(machine), machine.as_bytes().to_vec(), 0)
 }
 
 /// Writes an intent.
 pub fn put_intent(machine: &str, intent: &Intent) -> RequestOp {
-    put(&intent_key(machine), json(intent), 0)
+    put(intent_key(machine), json(intent), 0)
 }
 
 /// Writes what is held against a release.
 pub fn put_suspect(suspect: &Suspect) -> RequestOp {
-    put(&suspect_key(&suspect.version), json(suspect), 0)
+    put(suspect_key(&suspect.version), json(suspect), 0)
 }
 
 /// Says who decided last.
 pub fn put_turn(machine: &str) -> RequestOp {
-    put(&turn_key(), machine.as_bytes().to_vec(), 0)
+    put(turn_key(), machine.as_bytes().to_vec(), 0)
 }
 
 /// Removes what a machine wrote about itself.
 pub fn forget(machine: &str) -> Vec<RequestOp> {
-    vec![delete(&intent_key(machine)), delete(&holder_key(machine))]
+    vec![delete(intent_key(machine)), delete(holder_key(machine))]
 }
 
 /// A record's value.

@@ -1,13 +1,13 @@
 //! What is said about a release.
 
-use super::{PAYLOADS_MAX, Refusal, at_most, bad, parse_signed};
-use crate::{
-    hash::Sha256,
-    payload::{Expected, Fault},
-    version::Version,
-};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+
+use proa_base::cluster_version::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use super::{PAYLOADS_MAX, Refusal, at_most, bad, parse_signed};
+use crate::payload::{Expected, Fault};
+use crate::{hash::Sha256, version::Version};
 
 /// What a release says it is.
 const TYPE: &str = "proa-release";
@@ -39,6 +39,9 @@ pub struct Release {
     /// Whether it can unlock an encrypted disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unlocks_luks2: bool,
+    /// The version of Proa in it.
+    #[serde(default)]
+    pub cluster_version: ClusterVersion,
 }
 
 /// One way to a release.

@@ -8,6 +8,8 @@
 //!    look again. A guard that fails is no error: look again.
 //! 3. Between [`Step::Commit`] and [`Step::Reboot`] renew the lease, so that its
 //!    whole time is left when the machine goes down.
+//!
+//! The lock has CoreOS locksmith's format in the v2 tree, so that its clients can take part.
 
 use std::collections::BTreeMap;
 

@@ -2,12 +2,13 @@
 //! authentication. Only those machines take part in a rollout.
 //!
 //! A machine signs its request, together with a [`Challenge`] from the server, with its machine
-//! certificate. Earlier releases cannot sign; they are recognized by their id and address in
-//! fleet's registry.
+//! certificate. Mutual TLS would not do: omahad may run on an operator's computer, which has no server certificate.
+//!
+//! The challenge is a store revision, so replays are detected without a clock or server state.
 
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{fmt, str::FromStr};
 
-use super::{Instance, UnixSeconds};
+use super::UnixSeconds;
 
 /// The request header with the challenge that was signed. Any other value asks for a challenge;
 /// servers that need no signature ignore it.
@@ -66,34 +67,6 @@ impl FromStr for Challenge {
     }
 }
 
-/// A machine's entry in fleet's registry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registration {
-    /// Its primary address.
-    pub address: Option<IpAddr>,
-    /// The mark of its current boot.
-    pub boot: String,
-}
-
-/// Whether an unsigned request comes from the machine whose id it claims.
-///
-/// `sources` are the addresses of the host that sent it. A machine that has signed a request in its
-/// current boot always signs, so its containers, which share its address, cannot pose as it.
-pub fn is_recognized(
-    sources: &[IpAddr],
-    registration: Option<&Registration>,
-    instance: Option<&Instance>,
-) -> bool {
-    let is_at_known_address = instance.is_some_and(|instance| {
-        instance.is_known_by_address
-            && instance.address.parse().is_ok_and(|address| sources.contains(&address))
-    });
-    // After a rollback a machine reports the failure before its fleetd has registered again.
-    let Some(Registration { address, boot }) = registration else { return is_at_known_address };
-    let signs = instance.is_some_and(|instance| !boot.is_empty() && instance.signed_in_boot == *boot);
-    !signs && address.is_some_and(|address| sources.contains(&address))
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -112,37 +85,6 @@ mod tests {
         ];
         for (name, record_revision, revision, unix_s, want) in cases {
             assert_eq!(challenge.is_fresh(record_revision, Challenge { revision, unix_s }), want, "{name}");
-        }
-    }
-
-    #[test]
-    fn an_unsigned_request_is_recognized_by_id_and_address() {
-        let registered = Registration { address: "10.0.0.1".parse().ok(), boot: "now".into() };
-        let record = |is_known_by_address, boot: &str| {
-            Some(Instance {
-                address: "10.0.0.1".into(),
-                is_known_by_address,
-                signed_in_boot: boot.into(),
-                ..Instance::default()
-            })
-        };
-        #[rustfmt::skip]
-        let cases = [
-            ("registered",               "10.0.0.1", Some(&registered), None,                    true),
-            ("another address",          "10.0.0.2", Some(&registered), record(true, ""),        false),
-            ("unknown id",               "10.0.0.1", None,              None,                    false),
-            ("fleetd is still starting", "10.0.0.1", None,              record(true, ""),        true),
-            ("the same, from elsewhere", "10.0.0.2", None,              record(true, ""),        false),
-            ("never recognized",         "10.0.0.1", None,              record(false, ""),       false),
-            ("signs in this boot",       "10.0.0.1", Some(&registered), record(true, "now"),     false),
-            ("rolled back",              "10.0.0.1", Some(&registered), record(true, "earlier"), true),
-        ];
-        for (name, source, registration, instance, want) in cases {
-            assert_eq!(
-                is_recognized(&[source.parse().unwrap()], registration, instance.as_ref()),
-                want,
-                "{name}"
-            );
         }
     }
 }

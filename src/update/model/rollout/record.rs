@@ -149,12 +149,6 @@ pub struct Instance {
     pub alias: String,
     /// Where its last request came from.
     pub address: String,
-    /// Whether that request was unsigned and fleet's registry vouched for its address.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_known_by_address: bool,
-    /// fleet's mark of the last boot in which it signed a request.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub signed_in_boot: String,
     /// Its group.
     pub group: String,
     /// The version that it runs.

@@ -14,8 +14,6 @@ use std::{
 use proa_test_support::{
     etcd::wait_for,
     namespaces::run,
-    place::Place,
-    released,
     userland::{Cluster, Machine},
 };
 use serde_json::json;
@@ -149,8 +147,8 @@ fn conntrack_is_set_up(Site { cluster, .. }: &Site) {
     let entries = machine.ask("cat /proc/net/nf_conntrack");
     assert!(entries.contains("dport=80 ") && !entries.contains("dport=2384 "), "{entries}");
     let checks =
-        machine.ask(&format!("curl -sf --unix-socket {} localhost/v1/checks", proa_admin_model::SOCKET));
-    let checks: proa_admin_model::status::Checks = serde_json::from_str(&checks).unwrap();
+        machine.ask(&format!("curl -sf --unix-socket {} localhost/v1/checks", proa_machine_api::SOCKET));
+    let checks: proa_machine_api::status::Checks = serde_json::from_str(&checks).unwrap();
     assert!((1..checks.conntrack_limit).contains(&checks.conntrack_entries), "{checks:?}");
 }
 
@@ -196,22 +194,4 @@ fn a_machine_behind_nat_has_tunnels(Site { cluster, .. }: &Site) {
         machine.wait_for("netd status | grep 10.99.0.203");
     }
     assert_eq!(get("10.99.0.3:8080").unwrap(), "shop-web@1");
-}
-
-#[test]
-fn a_cluster_of_the_last_release_keeps_its_range_even_without_services() {
-    let Some(image) = released::latest_in_namespaces() else { return };
-    let place = Place::new(3);
-    let binary = place.path("machine1/proa");
-    std::fs::create_dir_all(place.path("machine1")).unwrap();
-    std::os::unix::fs::symlink(image.path().join("init"), &binary).unwrap();
-    let mut cluster = Cluster::start_in(place, 2, "");
-    cluster.machines[1].wait_for("etcdctl get --prefix --keys-only /proa/machines/00000001 | grep .");
-    std::fs::remove_file(binary).unwrap();
-    cluster.machines[0].reboot(&cluster.place.network);
-    cluster.wait_until_ready();
-    // This makes the updated proad register again.
-    cluster.machines[0].wait_for("proactl status");
-    let status = cluster.machines[1].wait_for("systemctl start netd && netd status");
-    assert!((212..216).any(|octet| status.contains(&format!(" 10.{octet}."))), "{status}");
 }

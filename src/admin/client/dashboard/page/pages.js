@@ -155,7 +155,7 @@ function volumes(model, service) {
   return table(model, items, {
     title: "Volumes",
     empty: "This service has no volumes.",
-    columns: ["Volume", "Machine", "Last backup", "Backup size"],
+    columns: ["Volume", "Machine", "Last backup", "Last proven", "Backup size"],
     text: (volume) => [volume.id, nameOf(model, volume.machine)],
     cells: (volume) => {
       const record = records.find((it) => it.volume.id === volume.id);
@@ -163,6 +163,7 @@ function volumes(model, service) {
         volume.id,
         nameOf(model, volume.machine),
         detailed(record ? lastBackup(record) : "no backup", record?.error ?? ""),
+        detailed(record?.provenUnixS ? ago(record.provenUnixS) : "never", record?.drillError ?? ""),
         record?.sizeBytes ? size(record.sizeBytes) : "–",
       ];
     },

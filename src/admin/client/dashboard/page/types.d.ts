@@ -65,6 +65,8 @@ interface Backup {
   savedUnixS: number | null;
   sizeBytes: number | null;
   error: string | null;
+  provenUnixS?: number | null;
+  drillError?: string | null;
 }
 
 interface View {

@@ -164,7 +164,7 @@ impl Machine {
             data_dir: PathBuf::from("data"),
             name: format!("m{}", self.at),
             listen_peers: Vec::new(),
-            peer_tls: proa_net::tls::server::PeerTls::default(),
+            peer_tls: proa_transport::tls::server::PeerTls::default(),
             advertise_peer_urls: vec![self.url()],
             advertise_client_urls: vec![format!("http://c{}:2379", self.at)],
             bootstrap: Bootstrap::Existing,

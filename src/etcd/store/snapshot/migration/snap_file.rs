@@ -232,7 +232,7 @@ pub(super) fn expiry_ns(text: &str) -> Result<i64, String> {
         };
         let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
         let ([year, month, day], [hour, minute, second]) = (numbers(date, '-')?, numbers(clock, ':')?);
-        let seconds = ((days(year, month, day) * 24 + hour) * 60 + minute - offset_minutes) * 60 + second;
+        let seconds = ((days(year, month, day)? * 24 + hour) * 60 + minute - offset_minutes) * 60 + second;
         let nanoseconds = format!("{fraction:0<9}").get(..9)?.parse::<u32>().ok()?;
         match year {
             ..=1 => Some(0),

@@ -1,5 +1,7 @@
 //! The schedule of ACME orders: renewal, backoff, the CA's `Retry-After`, and its renewal information (ARI).
 //!
+//! The schedule is in the store, so it holds across machines and restarts.
+//!
 //! Sources: RFC 8555, section 6.6; RFC 9773; <https://letsencrypt.org/docs/rate-limits/>.
 
 use std::{collections::BTreeSet, ops::Range};
@@ -37,7 +39,7 @@ const CHECK_INTERVAL_S: u64 = 6 * HOUR_S;
 /// Without it, a CA that declares every certificate due would get orders without end.
 const MIN_AGES_S: [u64; 3] = [0, HOUR_S, DAY_S];
 
-/// The state of the ACME orders for one host. Earlier releases keep only the first three fields.
+/// The state of the ACME orders for one host. Stored records may have only the first three fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Order {

@@ -73,7 +73,6 @@ impl Rollout<'_, '_> {
             },
             Health::Pulling if lasted(timers.stage_since, PULL_TIMEOUT_MS) => "timed out pulling its image",
             Health::Exited if self.has_fallen_back(number) => "could not pull its image",
-            // The agents of earlier releases can lose it.
             Health::Exited
                 if replica.phase == Phase::Preparing
                     && seen.pulled().is_none()

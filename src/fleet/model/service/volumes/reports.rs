@@ -13,13 +13,16 @@ use crate::service::records::CatalogKey;
 use crate::service::{name::Name, plan::Step};
 use crate::txn::{Txn, json, put, unchanged};
 
-/// Whether a machine is up, and its release reports its disks and takes part in operations.
+/// Whether a machine is up and reports its disks.
 pub fn is_reporting(cluster: &Cluster, machine: MachineId) -> bool {
-    let host = cluster.machines().get(&machine).and_then(|it| it.as_ref()?.host.as_ref());
-    host.is_some_and(|it| it.volumes)
+    cluster
+        .machines()
+        .get(&machine)
+        .and_then(Option::as_ref)
+        .is_some_and(|it| it.host.is_some() && it.is_supported())
 }
 
-/// A machine's report. After a rollback to an earlier release, it is no longer kept current.
+/// A machine's report, unless it is up and no longer keeps it current.
 pub fn disk(cluster: &Cluster, machine: MachineId) -> Option<&Disk> {
     let is_current = is_reporting(cluster, machine) || !cluster.machines().contains_key(&machine);
     cluster.catalog().disks.get(&machine).filter(|_| is_current).map(|it| &it.record)

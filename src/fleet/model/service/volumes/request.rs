@@ -144,13 +144,6 @@ fn complete(cluster: &Cluster, operation: &mut Operation) -> Result<Started, Str
 }
 
 fn check_machines(cluster: &Cluster, operation: &Operation) -> Result<(), String> {
-    // Any machine can become the leader.
-    if let Some(id) = cluster.machines().keys().find(|id| !reports::is_reporting(cluster, **id)) {
-        return Err(format!(
-            "machine {} runs an earlier release; update it, or use that release's proactl",
-            id.short()
-        ));
-    }
     for id in operation.machines() {
         let is_up = cluster.machines().contains_key(&id);
         if !is_up && (id == operation.target || operation.kind == Kind::Move) {

@@ -129,10 +129,11 @@ fn a_unit_that_no_other_machine_takes_stays_and_says_so() {
     let plan = run(&mut store, leader, &memory, 0);
     assert_eq!(store.places(), "a@1 g@1 g@2 g@3");
     assert!(plan.stuck.contains_key(&name("a")));
-    let shown = cordon(&store.cluster, machine(1)).unwrap();
+    let cluster = store.without_leader();
+    let shown = cordon(&cluster, machine(1)).unwrap();
     assert_eq!(shown.remaining.len(), 1, "global units are not in the way: {shown:?}");
     assert!(shown.remaining[0].reason.contains("cordoned"), "{shown:?}");
-    assert_eq!(cordons(&store.cluster), [proa_fleet_model::cordon::Cordon { disruption: None, ..shown }]);
+    assert_eq!(cordons(&cluster), [proa_fleet_model::cordon::Cordon { disruption: None, ..shown }]);
     assert_eq!(cordon(&store.cluster, machine(2)), None);
 }
 

@@ -108,6 +108,13 @@ impl Store {
     }
 
     /// What the next read is of.
+    /// The cluster without a leader. The reference planner writes no pending records, so readers must derive them.
+    pub fn without_leader(&self) -> Cluster {
+        let mut store = self.clone();
+        store.delete(&Key::Leader.to_string());
+        store.cluster
+    }
+
     pub fn revision(&self) -> Revision {
         Revision(self.revision)
     }

@@ -49,6 +49,7 @@ fn release() -> Release {
         root_hash: Sha256::of(b"0.2.0"),
         slot_bytes: 45056,
         unlocks_luks2: false,
+        cluster_version: Default::default(),
         payloads: vec![payload("proa-0.2.0.gz", None), payload("proa-0.1.0-0.2.0.delta", Some(old))],
     }
 }

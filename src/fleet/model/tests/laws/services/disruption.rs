@@ -9,7 +9,7 @@ use crate::store::machine;
 
 fn report(simulation: &mut Simulation) -> Value {
     simulation.settle();
-    serde_json::to_value(cordon(&simulation.store.cluster, machine(1))).unwrap()["disruption"].take()
+    serde_json::to_value(cordon(&simulation.store.without_leader(), machine(1))).unwrap()["disruption"].take()
 }
 
 #[test]

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
-use proa_admin_model::volumes::{Destination, restore_target, successors};
-use proa_admin_model::{backup::Export, inventory::Machine, retirement};
+use proa_admin_model::retirement;
+use proa_backup_model::manifest::Export;
+use proa_backup_model::successors::{restore_target, successors};
 use proa_base::ids::MachineId;
 use proa_fleet_model::registry::Key;
 use proa_fleet_model::service::commands::{self, Volumes};
@@ -13,6 +14,7 @@ use proa_fleet_model::service::volumes::request::{self, Request};
 use proa_fleet_model::service::volumes::{inventory, operations, restore};
 use proa_fleet_model::service::{records::CatalogKey, spec::Stack};
 use proa_fleet_model::txn::Txn;
+use proa_machine_api::inventory::Machine;
 use proa_volume_model::inventory::connected;
 use proa_volume_model::marker::Marker;
 use proa_volume_model::operation::{Item, Kind};
@@ -223,7 +225,7 @@ impl Desk {
         for (id, export) in exports {
             let content = world.transfers.get(id).and_then(|it| it.get(&export.volume.source));
             if let Some((content, to)) = content.zip(restore_target(export, &volumes, &alive, &chosen)) {
-                items.push(Destination::of(export, &volumes).item);
+                items.push(proa_backup_model::successors::destination(export, &volumes).item);
                 contents.insert(export.volume.source.clone(), content.clone());
                 target = to.id.parse::<MachineId>().unwrap().get();
             }

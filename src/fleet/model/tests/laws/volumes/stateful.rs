@@ -369,15 +369,14 @@ fn a_stateful_sidecar_runs_beside_the_replica_of_its_slot() {
 }
 
 #[test]
-fn earlier_releases_can_neither_parse_a_stateful_service_nor_get_its_replicas() {
+fn a_stored_workload_of_0_2_is_read_and_an_unsupported_machine_gets_no_replica() {
     let spec = database("a", 2).spec;
-    let json = serde_json::to_value(&spec).unwrap();
-    assert!(serde_json::from_value::<Workload>(json["workload"].clone()).is_err());
+    let mut json = serde_json::to_value(&spec).unwrap();
+    json["workload"] = serde_json::json!({"stateful": json["workload"]});
     assert_eq!(serde_json::from_value::<Spec>(json).unwrap(), spec);
 
     let mut world = World::new(2);
-    world.simulation.store.edit_machine(1, |it| it.host.as_mut().unwrap().volumes = false);
+    world.simulation.store.edit_machine(1, |it| it.version = "0.1.0".into());
     world.roll(database("a", 2));
     assert_eq!(world.simulation.healthy(), "2:a");
-    assert!(world.waiting().contains("a release without stateful services"));
 }

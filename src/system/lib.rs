@@ -1,0 +1,6 @@
+//! Child processes, systemd and pseudoterminals.
+
+pub mod command;
+pub mod process;
+pub mod systemd;
+pub mod terminal;

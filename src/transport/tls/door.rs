@@ -1,0 +1,259 @@
+//! The door of a closed cluster: who dials one of its machines shows by TLS that he belongs.
+//!
+//! The key enables TLS per port, regardless of the URL scheme. Member lists keep their `http` URLs, so enabling
+//! authentication needs no membership change.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use proa_base::net;
+use proa_key::{IdentityRecord, MACHINE_HOST, Role, ShutOut, made_unix_s};
+use rustls::ServerConfig;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+
+use super::identities::{is_revoked, note_seen};
+use super::known::Known;
+use super::pass::{Pass, authorities, certified, own_name, read_keys, roots};
+use super::x509::Certificate;
+use super::{Fresh, Stream, TlsError, VERSIONS, common_name, organization, provider};
+use crate::Socket;
+use crate::reject::{Reason, reject};
+
+/// The first byte of every TLS connection: a handshake record. Source: RFC
+/// 8446, section 5.1.
+pub const HANDSHAKE_RECORD: u8 = 22;
+/// What somebody hears who speaks HTTP without TLS.
+const CLOSED: &str = "client certificate required: use an https:// endpoint and pass --identity FILE (create one with \
+     `proa-key issue`)";
+
+/// Shakes hands with those who dial. The key is read anew when its file changes.
+#[derive(Clone, Debug)]
+pub struct Door(Arc<Fresh<Open>>);
+
+/// Between two looks whether a guest may stay.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The door as it is at the moment.
+#[derive(Debug)]
+struct Open {
+    config: Arc<ServerConfig>,
+    takes_open: bool,
+    /// The names of the authorities that are believed.
+    issuers: Vec<Vec<u8>>,
+    out: ShutOut,
+}
+
+/// Who has come in.
+#[derive(Clone, Debug)]
+pub struct Guest {
+    /// What he may do.
+    pub role: Role,
+    /// His name, if he has shown one.
+    pub name: Option<String>,
+    /// The stack of a replica whose connection another machine relays.
+    pub stack: Option<String>,
+    why: Why,
+    door: Door,
+}
+
+/// Why somebody was let in.
+#[derive(Clone, Debug)]
+enum Why {
+    /// He is on this machine.
+    Here,
+    /// The cluster was open.
+    Open,
+    /// He has shown a certificate.
+    Shown { issuer: Vec<u8>, made_unix_s: u64, until_unix_s: i64 },
+}
+
+/// The file beside that of the key with the people who were shut out.
+pub fn out_file(key_file: &Path) -> PathBuf {
+    key_file.with_extension("out")
+}
+
+/// Waits until who is at the other end may not stay any more. Of others than a door's guests
+/// nobody asks.
+pub async fn until_out(guest: Option<&Guest>) {
+    // A local connection stays valid.
+    let Some(guest) = guest.filter(|it| !matches!(it.why, Why::Here)) else {
+        return std::future::pending().await;
+    };
+    while guest.may_stay() {
+        sleep(proa_base::tick::until_next(LOOK_AGAIN)).await;
+    }
+}
+
+impl Guest {
+    /// The inventory's record of an operator, a viewer or an app.
+    fn record(&self) -> Option<IdentityRecord> {
+        let Why::Shown { made_unix_s, until_unix_s, .. } = self.why else { return None };
+        let name = self.name.clone().filter(|_| !matches!(self.role, Role::Machine | Role::Program))?;
+        let expires_unix_s = until_unix_s.try_into().ok()?;
+        Some(IdentityRecord { name, role: self.role, issued_unix_s: made_unix_s, expires_unix_s })
+    }
+
+    /// Whether its certificate is from a cluster key that is no longer trusted.
+    pub(crate) fn has_retired_key(&self) -> bool {
+        matches!(&self.why, Why::Shown { issuer, .. } if !self.door.0.get().issuers.contains(issuer))
+    }
+
+    fn may_stay(&self) -> bool {
+        let open = self.door.0.get();
+        match &self.why {
+            Why::Here => true,
+            Why::Open => open.takes_open,
+            Why::Shown { issuer, made_unix_s, until_unix_s } => {
+                let name = self.name.as_deref().unwrap_or_default();
+                let is_machine = matches!(self.role, Role::Machine | Role::Program);
+                let now = UnixTime::now().as_secs();
+                open.issuers.contains(issuer)
+                    && i64::try_from(now).is_ok_and(|now| now <= *until_unix_s)
+                    && (is_machine
+                        || !(open.out.has(name, *made_unix_s, now) || is_revoked(name, *made_unix_s, now)))
+            }
+        }
+    }
+}
+
+impl Door {
+    /// The door that the key in this file opens. `protocols` are spoken behind it, for ALPN.
+    ///
+    /// # Errors
+    /// A file that cannot be used, and why.
+    pub fn new(key_file: PathBuf, protocols: Vec<Vec<u8>>) -> Result<Self, TlsError> {
+        let make = {
+            let key_file = key_file.clone();
+            move || Open::read(&key_file, &protocols)
+        };
+        let files = vec![out_file(&key_file), key_file];
+        Fresh::new(files, make).map(|open| Self(Arc::new(open)))
+    }
+
+    /// The door that lets others in by the key of this pass, without a choice of protocols.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn of(pass: &Pass) -> Result<Self, TlsError> {
+        Self::new(pass.file().to_owned(), Vec::new())
+    }
+
+    /// Finds out who has dialed. Programs of this machine and its containers need not say
+    /// who they are; for that they are less.
+    ///
+    /// # Errors
+    /// He has no business here, or the connection has ended.
+    pub async fn accept(&self, mut stream: Socket) -> io::Result<(Stream<Socket>, Guest)> {
+        let open = self.0.get();
+        let first = stream.peek().await?;
+        if first == Some(HANDSHAKE_RECORD) {
+            let mut stream = TlsAcceptor::from(Arc::clone(&open.config)).accept(stream).await?;
+            let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let guest = shown.and_then(|shown| self.guest(shown));
+            let guest = guest.ok_or_else(|| refused("the client certificate has no role"))?;
+            if !guest.may_stay() {
+                let name = guest.name.unwrap_or_default();
+                let text = format!("the client certificate of {} was revoked", name.escape_debug());
+                let advice = "an operator can create a new identity file with `proa-key issue`";
+                reject(&mut stream, Reason::Forbidden, &format!("{text}; {advice}")).await;
+                return Err(refused(&text));
+            }
+            guest.record().into_iter().for_each(note_seen);
+            return Ok((Stream::Tls(Box::new(stream.into())), guest));
+        }
+        let (role, why) = match &stream {
+            _ if open.takes_open => (Role::Machine, Why::Open),
+            // It may be mounted into a container.
+            Socket::Unix(_) => (Role::Program, Why::Here),
+            Socket::Tcp(_) if stream.is_from_here() => (Role::Program, Why::Here),
+            Socket::Tcp(_) => return Err(require_tls(&mut stream).await),
+        };
+        Ok((Stream::Plain(stream), Guest { role, name: None, stack: None, why, door: self.clone() }))
+    }
+
+    fn guest(&self, certificate: &CertificateDer<'_>) -> Option<Guest> {
+        let role = Role::of_certificate(&organization(certificate)?)?;
+        let shown = Certificate::of(certificate)?;
+        let (issuer, until_unix_s) = (shown.issuer.to_vec(), shown.not_after_s);
+        let why = Why::Shown { issuer, made_unix_s: made_unix_s(shown.serial), until_unix_s };
+        let stack = shown.organizational_unit().filter(|_| role == Role::Program);
+        Some(Guest { role, name: common_name(certificate), stack, why, door: self.clone() })
+    }
+}
+
+/// Tells a plaintext client that the cluster requires TLS, and returns the error for the log.
+pub async fn require_tls<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Error {
+    reject(stream, Reason::TlsRequired, CLOSED).await;
+    refused("the client does not use TLS, but this cluster requires authentication")
+}
+
+fn refused(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("tls: {why}"))
+}
+
+impl Open {
+    fn read(key_file: &Path, protocols: &[Vec<u8>]) -> Result<Self, TlsError> {
+        let keys = read_keys(key_file)?;
+        let bad = |error| TlsError::Setting(format!("tls: {error}"));
+        let mut authorities = authorities(&keys);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots(&authorities).anchors(), provider());
+        let verifier = verifier.build().map_err(|error| bad(error.to_string()))?;
+        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
+        let builder = builder.map_err(TlsError::Library)?.with_client_cert_verifier(verifier);
+        let subject =
+            |known: &Arc<Known>| Some(Certificate::of(&known.authority.certificate())?.subject.to_vec());
+        let issuers = authorities.iter().filter_map(subject).collect();
+        let mut config = builder.with_cert_resolver(Arc::new(Shown::new(authorities.swap_remove(0))?));
+        config.alpn_protocols = protocols.to_vec();
+        // A resumed handshake would let in whose key is not believed any more.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        let out = ShutOut::parse(&std::fs::read_to_string(out_file(key_file)).unwrap_or_default());
+        Ok(Self { config: Arc::new(config), takes_open: keys.takes_open, issuers, out })
+    }
+}
+
+/// What the machine shows. Programs of others look for the host that they have dialed, so
+/// the certificate is good for every address that the machine has, and for the name that
+/// the client says, whatever people call the machine.
+#[derive(Debug)]
+struct Shown {
+    own: Arc<Known>,
+    name: String,
+    hosts: Vec<String>,
+    usual: Arc<CertifiedKey>,
+}
+
+impl Shown {
+    fn new(own: Arc<Known>) -> Result<Self, TlsError> {
+        let name = own_name();
+        // What cannot be listed is dialed by name, or by one of our own programs.
+        let locals = net::locals().unwrap_or_default();
+        let mut hosts: Vec<String> = locals.iter().map(|local| local.address.to_string()).collect();
+        hosts.extend(["127.0.0.1", "::1", "localhost", &name].map(str::to_owned));
+        hosts.sort();
+        hosts.dedup();
+        let usual = certified(&own.authority.machine(&name, &hosts))?;
+        Ok(Self { own, name, hosts, usual })
+    }
+}
+
+impl ResolvesServerCert for Shown {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let is_known = |host: &str| host == MACHINE_HOST || self.hosts.iter().any(|known| known == host);
+        match hello.server_name().filter(|host| !is_known(host)) {
+            None => Some(Arc::clone(&self.usual)),
+            Some(host) => {
+                let hosts = [self.hosts.as_slice(), &[host.to_owned()]].concat();
+                certified(&self.own.authority.machine(&self.name, &hosts)).ok()
+            }
+        }
+    }
+}

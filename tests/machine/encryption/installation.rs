@@ -1,0 +1,23 @@
+//! The manual's encrypted installation from the ISO.
+
+use proa_test_support::page::script;
+
+use super::{Host, opens, wait_until_healthy};
+use crate::unattended::INSTALLED;
+use crate::unattended::site::{CDROM, Site};
+
+#[test]
+#[ignore = "long: make prove STAGES=encryption"]
+fn a_machine_installs_and_encrypts_itself_with_nothing_typed() {
+    let flags =
+        script("docs/encryption.md", "proactl init", &[("proactl init prod", ""), ("build/media", "media")]);
+    let Some(site) = Site::start(&format!("--size 1 {flags}")) else { return };
+    site.operator.run("truncate -s 3G 1.disk");
+    let host =
+        Host::power_on(&site, 1, true, &(CDROM.replace("FILE", "HOME/prod/proa.iso") + " -boot order=cd"));
+    host.hear(INSTALLED);
+    wait_until_healthy(&site);
+    site.operator.wait_for("proactl disk encryption", &[" tpm"]);
+    drop(host);
+    assert!(opens(&site, 1, "prod/key.txt"));
+}
