@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, future::ready};
 use proa_base::{cluster_version::ClusterVersion, ids::MachineId};
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
-use proa_etcd_client::{WatchItem, prefix_range};
+use proa_etcd_client::{WatchItem, prefix_range, txn};
 use proa_fleet_model::{api, cluster::Cluster, registry};
 use proa_fleet_registry::{config::Config, store::Place};
 use proa_machine_api::Result;
@@ -87,7 +87,19 @@ async fn refresh(daemon: &Daemon, own: &Machine) -> Result<i64> {
     // Only fleet knows the machines without proad, and metadata that was set through its API.
     let places = [registry::machines_prefix(), format!("{}metadata/", registry::PREFIX)].map(Place::Under);
     let entries = daemon.fleet()?.registry.read_together(&places).await?.entries;
-    for api::Machine { id, primary_ip, metadata, .. } in api::machines(&Cluster::from_entries(entries)) {
+    let cluster = Cluster::from_entries(entries);
+    // A machine that has rolled back to 0.2 keeps its record, whose version would count again once it is down.
+    for (id, running) in cluster.versions().map(|(id, running)| (id.to_string(), running)) {
+        let key = format!("{PREFIX}{id}");
+        if let Some(machine) = all.get_mut(&id).filter(|it| it.proven_version > running && it.id != own.id)
+            && let Some(stored) = response.kvs.iter().find(|kv| kv.key == key)
+        {
+            machine.proven_version = running;
+            let lowered = txn::put(&key, serde_json::to_vec(machine)?, 0);
+            client.commit(vec![txn::modified_at(&key, stored.mod_revision)], vec![lowered]).await?;
+        }
+    }
+    for api::Machine { id, primary_ip, metadata, .. } in api::machines(&cluster) {
         let name = id.parse().map(|id: MachineId| id.hostname()).unwrap_or_default();
         all.entry(id.clone())
             .or_insert(Machine { id, name, address: primary_ip, ..Machine::default() })

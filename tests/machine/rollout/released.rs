@@ -44,6 +44,9 @@ fn a_released_cluster_serves_the_demo_through_an_update_and_a_rollback() {
     let refusal =
         format!("needs Proa 0.3 on all machines, but these are older: {} (0.2);", operator.names[0]);
     operator.expect_error("proactl key rotate --yes --key-file new.txt", &refusal);
+    let raised =
+        "proactl exec -m $M2 etcdctl get --prefix /proa/machines/ | grep -c 'proven_version\":\"0.3'";
+    operator.wait_for(&format!("proactl status; echo raised=$({raised})."), &["raised=2."]);
     let mut servers = operator.names.clone();
     wait_for("a page from each machine", || {
         let page = visit(operator, "$M2", &mut visits);
