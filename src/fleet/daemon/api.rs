@@ -161,6 +161,8 @@ impl Api {
             }
             Route::Journal(name, wanted) if self.has_journal(&name).await? => {
                 let place = self.child(&request, if wanted.follow { Pool::Follow } else { Pool::Once })?;
+                let wanted =
+                    journal::Request { is_for_viewer: journal_slots::viewer(&request).is_some(), ..wanted };
                 let body = journal::journal(&name, self.scope(), wanted, place).map_err(broken)?;
                 Ok(text(body))
             }

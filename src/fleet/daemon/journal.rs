@@ -16,7 +16,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame};
 
 pub use proa_fleet_model::journal::{MAX_LINES, Output};
-use proa_fleet_model::{service::name::Name, unit_name::UnitName};
+use proa_fleet_model::{journal::VIEWER_FIELDS, service::name::Name, unit_name::UnitName};
 use tokio::{
     io::AsyncReadExt,
     net::unix::pipe,
@@ -45,6 +45,8 @@ pub struct Request {
     pub since_unix_us: Option<u64>,
     /// The time of the latest entry.
     pub until_unix_us: Option<u64>,
+    /// Whether entries have only the [`VIEWER_FIELDS`].
+    pub is_for_viewer: bool,
 }
 
 /// Whose units: the system's or the user's.
@@ -104,6 +106,9 @@ fn read<P: Send + 'static>(
     if request.output == Output::JSON {
         // Otherwise a long message is null.
         command.arg("--all");
+    }
+    if request.is_for_viewer && request.output.has_fields() {
+        command.arg(format!("--output-fields={VIEWER_FIELDS}"));
     }
     if request.follow {
         command.arg("--follow");

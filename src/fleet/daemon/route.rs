@@ -249,8 +249,14 @@ fn lookup(query: &Query) -> Result<Route, ApiError> {
 }
 
 fn journal(query: &Query) -> Result<Request, ApiError> {
-    let mut request =
-        Request { lines: 10, follow: false, output: Output::SHORT, since_unix_us: None, until_unix_us: None };
+    let mut request = Request {
+        lines: 10,
+        follow: false,
+        output: Output::SHORT,
+        since_unix_us: None,
+        until_unix_us: None,
+        is_for_viewer: true,
+    };
     for (key, value) in query {
         match key.as_str() {
             "lines" => {
@@ -351,6 +357,7 @@ mod tests {
             output: output.parse().unwrap(),
             since_unix_us: None,
             until_unix_us: None,
+            is_for_viewer: true,
         };
         let cases = [
             ("", Ok(request(10, false, "short"))),

@@ -38,6 +38,18 @@ impl Output {
     ];
 }
 
+impl Output {
+    /// Whether it prints all fields of an entry, and not only the message.
+    pub fn has_fields(self) -> bool {
+        self.0 == "verbose" || self.0.starts_with("json")
+    }
+}
+
+/// The fields of an entry that viewers get. Others, such as `_CMDLINE`, may contain a secret.
+pub const VIEWER_FIELDS: &str = "MESSAGE,MESSAGE_ID,PRIORITY,SYSLOG_FACILITY,SYSLOG_IDENTIFIER,UNIT,USER_UNIT,_GID,\
+                                 _HOSTNAME,_MACHINE_ID,_PID,_SYSTEMD_INVOCATION_ID,_SYSTEMD_UNIT,_SYSTEMD_USER_UNIT,\
+                                 _TRANSPORT,_UID";
+
 /// A text that is no [`Output`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

@@ -155,9 +155,11 @@ impl Snapshot {
         };
         match child::supervise(command, check)? {
             Some((status, Error::Program(_, message))) => {
+                // The error reaches viewers, the store and alerts, and the output may contain a password.
+                eprintln!("the dump command for {} has printed: {message}", self.selection.source);
                 return Err(Error::Program(
                     "the dump command".into(),
-                    format!("exit status {status}: {message}"),
+                    format!("exit status {status}; see proactl logs -u proad-worker on the volume's machine"),
                 ));
             }
             Some((_, error)) => return Err(error),

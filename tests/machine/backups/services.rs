@@ -111,8 +111,12 @@ volumes: {{data: , init: , media: , busy: }}"
     );
     operator.write("compose.yaml", &file);
     operator.run("proactl backup target set $M1:/srv/backups; fleetctl up");
-    operator.expect_error("proactl backup run shop-db", "/data/rows: No such file");
-    operator.wait_for("proactl doctor", &["[failed-backup]", "the dump command failed"]);
+    operator.expect_error("proactl backup run shop-db", "exit status 1; see proactl logs -u proad-worker");
+    let printed = "/data/rows: No such file";
+    operator.wait_for("proactl logs -m $M1 -u proad-worker", &[printed]);
+    let findings = operator.wait_for("proactl doctor", &["[failed-backup]", "the dump command failed"]);
+    let stored = operator.run("etcdctl get --prefix /proa/ | tr -cd '[:print:]'");
+    assert!(!findings.contains(printed) && !stored.contains(printed), "{findings}");
     operator.run("fleetctl exec shop-db sh -c 'echo row >/data/rows'; proactl backup run shop-db");
     assert_eq!(operator.run("fleetctl exec shop-db ls /init"), "");
     operator.expect_error("proactl backup restore -y shop_data", "restore its service shop-db");

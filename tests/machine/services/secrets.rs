@@ -129,6 +129,11 @@ fn search(cluster: &Cluster) {
     let client = &cluster.machines[0];
     // A command line may contain a password.
     assert!(!client.ask(&format!("{viewer} status {unit}")).contains("sleep 1d"));
+    for output in ["verbose", "json"] {
+        let journal = format!("journal --lines 999 --output {output} {unit}");
+        assert!(client.ask(&format!("fleetctl {journal}")).contains("_CMDLINE"));
+        assert!(!client.ask(&format!("{viewer} {journal}")).contains("_CMDLINE"));
+    }
     assert!(!client.ask("A=other fleetctl up --dry-run /root/app").contains(MARK));
     for command in [
         "up --dry-run /root/app",

@@ -49,6 +49,7 @@ impl Api {
         if services.is_empty() {
             return Err(ApiError::new(410, "none of these services exists"));
         }
+        let wanted = journal::Request { is_for_viewer: journal_slots::viewer(request).is_some(), ..wanted };
         Ok(text(journal::of_services(&services, self.scope(), wanted, slot).map_err(broken)?))
     }
 }
