@@ -15,10 +15,8 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
-use crate::{daemon::Daemon, observer};
+use crate::{alert_target::TargetFile, daemon::Daemon, observer};
 
-/// A copy of the secret, for when there is no quorum.
-const TARGET_FILE: &str = "/var/lib/proa/alert-target.json";
 const LEDGER_FILE: &str = "/var/lib/proa/alerts.json";
 /// A copy that a restart of this daemon finds even if the disk is slow or full.
 const VOLATILE_LEDGER_FILE: &str = "/run/proa/alerts.json";
@@ -168,22 +166,24 @@ async fn notify(
 }
 
 /// The target from the store, or else the last known one. Machines that are not candidates have none.
-async fn refresh(daemon: &Daemon, known: Option<Target>) -> Option<Target> {
+async fn refresh(daemon: &Daemon, file: &mut TargetFile, known: Option<Target>) -> Option<Target> {
     let current = if daemon.is_replica() { probe(read_target(daemon)).await } else { Ok(None) };
-    let Ok(current) = current else { return known };
-    if current != known
-        && let Err(error) = probe(system::save(TARGET_FILE, &current)).await
-    {
+    let target = match current {
+        Ok(current) => current,
+        Err(_) => Some(known.or_else(|| TargetFile::load(daemon))?),
+    };
+    if let Err(error) = probe(file.save(daemon, target.as_ref())).await {
         tracing::warn!("cannot save the receiver of alerts: {error}");
     }
-    current
+    target
 }
 
 pub async fn run(daemon: Arc<Daemon>) {
-    let (mut target, mut evaluator) = (system::load(TARGET_FILE), Evaluator::default());
+    let (mut file, mut evaluator) = (TargetFile::default(), Evaluator::default());
+    let mut target = None;
     let (started, mut next_heartbeat, mut known_id) = (Instant::now(), Instant::now(), 0);
     loop {
-        target = refresh(&daemon, target).await;
+        target = refresh(&daemon, &mut file, target).await;
         let current = target.clone().unwrap_or_default();
         let (origins, Target { id, name, webhook, heartbeat }) = (current.origins(), current);
         {

@@ -7,6 +7,7 @@
 // The futures of the routes nest those of the gRPC client.
 #![recursion_limit = "256"]
 
+mod alert_target;
 mod alerts;
 mod api;
 mod audit;

@@ -20,7 +20,8 @@ use proa_key::CipherKey;
 use proa_transport::tls::TlsError;
 
 use crate::{config::Config, store::Store};
-use keyring::{Envelope, Keyring};
+use keyring::Envelope;
+pub use keyring::Keyring;
 
 /// The ciphertexts' prefix in the store. The registry's own prefix follows it.
 const VAULT_PREFIX: &str = "/proa/secrets";

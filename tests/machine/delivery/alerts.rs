@@ -54,6 +54,7 @@ fn a_stopped_database_and_a_failed_backup_are_reported_once() {
         "proactl alert status --json; proactl logs -u proad; etcdctl get --prefix / | tr -cd '[:print:]'",
     );
     assert!(!visible.contains("t0ken"));
+    site.machines[0].ask("test -s /var/lib/proa/alert-target && ! grep t0ken /var/lib/proa/alert*");
     operator.expect_error("fleetctl secret remove alert-target", "run proactl alert remove");
     operator.run("proactl alert remove");
     operator.wait_for("proactl alert status", &["Webhook: none"]);
