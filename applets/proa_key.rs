@@ -67,9 +67,8 @@ struct Person {
     #[argh(option)]
     name: String,
     /// operator has full access, viewer is read-only, and app can use the store except its protected keys
-    /// (default operator, with a warning)
     #[argh(option, arg_name = "operator|viewer|app")]
-    role: Option<Role>,
+    role: Role,
     /// validity in days (default 365)
     #[argh(option, default = "365", from_str_fn(days))]
     days: u32,
@@ -244,14 +243,8 @@ fn issue(asked: &Person) -> Result<String, Box<dyn std::error::Error>> {
     let made_unix_s = now_unix_s()?;
     let until_unix_s = made_unix_s + u64::from(*days) * 86_400;
     let authority = authority()?;
-    let role = role.unwrap_or_else(|| {
-        warn(&format!(
-            "--role not specified: {name} is an operator, with root access to every machine, for \
-             {days} days"
-        ));
-        Role::Operator
-    });
-    let person = proa_key::Person { name: name.clone(), role, made_unix_s, until_unix_s, random: random()? };
+    let person =
+        proa_key::Person { name: name.clone(), role: *role, made_unix_s, until_unix_s, random: random()? };
     if let Err(error) = inventory::record_issued(endpoints.clone(), &person.record()) {
         warn(&format!(
             "the identity is valid, but `proa-key list` shows it only after its first use: {error}"

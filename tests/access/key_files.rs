@@ -9,7 +9,7 @@ use proa_test_support::etcd::proa;
 #[test]
 fn a_redirected_secret_is_its_owners_alone() {
     let folder = tempfile::tempdir().unwrap();
-    let line = "umask 022; \"$PROA\" proa-key generate >key && PROA_KEY_FILE=key \"$PROA\" proa-key issue --name anna >anna.key && PROA_KEY_FILE=key \"$PROA\" proa-key ca >ca.pem";
+    let line = "umask 022; \"$PROA\" proa-key generate >key && PROA_KEY_FILE=key \"$PROA\" proa-key issue --name anna --role viewer >anna.key && PROA_KEY_FILE=key \"$PROA\" proa-key ca >ca.pem";
     let proa = fs::canonicalize(proa()).unwrap();
     let made = Command::new("sh").args(["-c", line]).env("PROA", proa).current_dir(&folder).output().unwrap();
     assert!(made.status.success(), "{made:?}");
@@ -25,7 +25,7 @@ fn a_file_that_would_open_nothing_is_not_made() {
     let key = folder.path().join("key");
     fs::write(&key, Command::new(proa()).args(["proa-key", "new"]).output().unwrap().stdout).unwrap();
     let person = |days: &str| {
-        let words = ["proa-key", "person", "--name=anna", &format!("--days={days}")];
+        let words = ["proa-key", "person", "--name=anna", "--role=viewer", &format!("--days={days}")];
         Command::new(proa()).args(words).env("PROA_KEY_FILE", &key).output().unwrap()
     };
     assert!(person("1").status.success());

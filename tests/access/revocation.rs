@@ -53,8 +53,9 @@ fn identities_are_listed_and_a_revocation_that_misses_says_so() {
     alone(|| {
         let cluster = Cluster::start(1, &[]);
         let _fleetd = cluster.fleetd(1, "key");
-        let issued = cluster.root(&["proa-key", "person", "--name=bob", "--endpoints=127.0.0.1:2379"]);
-        assert!(ok(issued).contains("warning: --role not specified"));
+        let issue = ["proa-key", "person", "--name=bob", "--endpoints=127.0.0.1:2379", "--role=operator"];
+        assert!(!cluster.root(&issue[..4]).status.success());
+        ok(cluster.root(&issue));
         let [anna, vera] = ["Anna", "vera"].map(|name| cluster.place.person("key", name, "viewer", "1"));
         ok(cluster.user(&anna, &["etcdctl", "get", "a"]));
         ok(cluster.user(&vera, &["fleetctl", "list-units"]));
