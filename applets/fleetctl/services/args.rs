@@ -202,6 +202,9 @@ pub struct Unpin {
     /// machine to pin it to instead, such as one to which you have restored the data
     #[argh(option, arg_name = "machine")]
     pub to: Option<String>,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    pub yes: bool,
     /// service, stateful replica, unit or volume
     #[argh(positional)]
     pub name: String,

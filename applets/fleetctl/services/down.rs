@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use http::Method;
-use proa_admin_client::contexts;
 use proa_base::text::printable;
 use proa_fleet_model::{service::name::Name, service::status::State};
 use proa_machine_client::Consent;
@@ -110,15 +109,10 @@ async fn confirm(remote: &Remote, name: &Name, args: &Down) -> Result<bool, Erro
         let verb = if it.copy.is_some() { "Move to the trash" } else { "Delete" };
         format!("{verb}: {} (machine {}{details})", it.name, it.machine.short())
     }));
-    let endpoint = remote.endpoint().to_string();
-    let is_connected = |it: &proa_machine_api::context::Context| {
-        endpoint.split(['/', ':']).any(|part| it.hosts().any(|host| host == part))
-    };
-    let context = contexts::select(None).ok().flatten().map(|(_, it)| it).filter(is_connected);
     let is_interactive = !args.yes && io::stdin().is_terminal() && io::stdout().is_terminal();
     let consent = if is_interactive { Consent::Ask } else { Consent::Given };
     match plan.is_empty() {
         true => Ok(false),
-        false => consent.approves_on(&context.map_or(endpoint, |it| it.describe()), &plan).map_err(message),
+        false => super::confirm(remote, consent, &plan),
     }
 }

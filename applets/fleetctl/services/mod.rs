@@ -20,6 +20,7 @@ pub mod stats;
 use std::io;
 
 use http::{Method, StatusCode};
+use proa_admin_client::contexts;
 use proa_base::{percent::component as encode, text::printable, text::printable_lines};
 use proa_fleet_model::service::{
     from_unit,
@@ -29,6 +30,7 @@ use proa_fleet_model::service::{
     status::ServiceStatus,
     submit::{self, MAX_SUBMISSION_BYTES, Options, Report, Submission},
 };
+use proa_machine_client::Consent;
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -44,6 +46,16 @@ pub use down::down;
 
 fn message(text: impl ToString) -> Error {
     Error::Service(text.to_string())
+}
+
+/// Prints the cluster's name and a plan, and returns whether to carry it out.
+fn confirm(remote: &Remote, consent: Consent, plan: &[String]) -> Result<bool, Error> {
+    let endpoint = remote.endpoint().to_string();
+    let is_connected = |it: &proa_machine_api::context::Context| {
+        endpoint.split(['/', ':']).any(|part| it.hosts().any(|host| host == part))
+    };
+    let context = contexts::select(None).ok().flatten().map(|(_, it)| it).filter(is_connected);
+    consent.approves_on(&context.map_or(endpoint, |it| it.describe()), plan).map_err(message)
 }
 
 /// Sends a request below `/fleet/v1/`.
@@ -290,8 +302,17 @@ pub async fn unpin(remote: &Remote, args: &Unpin) -> Result<u8, Vec<Error>> {
         Some(_) => format!("?to={}", encode(&machines::named(remote, args.to.as_slice()).await?[0].id)),
         None => String::new(),
     };
+    let name = printable(&args.name);
+    let plan = match &args.to {
+        Some(to) => {
+            format!("Continue {name} with the data on {}, or WITHOUT DATA if that has none.", printable(to))
+        }
+        None => format!("Let {name} start on any machine, WITH EMPTY VOLUMES."),
+    };
+    let consent = if args.yes { Consent::Given } else { Consent::Ask };
+    confirm(remote, consent, &[plan]).map_err(|error| vec![error])?;
     let path = format!("volumes/{}/unpin{query}", encode(&args.name));
     change(remote, Method::POST, &path, None).await.map_err(|error| vec![error])?;
-    println!("Unpinned {}", printable(&args.name));
+    println!("Unpinned {name}");
     Ok(0)
 }

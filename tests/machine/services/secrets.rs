@@ -140,7 +140,7 @@ fn search(cluster: &Cluster) {
         "down app",
         "scale app-main=0",
         "rollback app-main",
-        "unpin app-main",
+        "unpin --yes app-main",
         "exec app-main env",
         "secret set named /viewer.key",
         "secret remove named",

@@ -148,7 +148,8 @@ fn a_plain_unit_is_protected_too(first: &Machine, second: &Machine) {
     expect(first, "proactl volume remove -y notes-rows", 1, &["notes.service uses"]);
     expect(first, "proactl volume remove -y 'shop:/srv/my [disk]@00000002'", 0, &["Removed"]);
 
-    first.ask("fleetctl unpin --to 00000002 notes.service");
+    expect(first, "fleetctl unpin --to 00000002 notes.service </dev/null", 1, &["WITHOUT DATA", "pass --yes"]);
+    first.ask("fleetctl unpin --yes --to 00000002 notes.service");
     starts(second, 1);
     first.wait_for("fleetctl list-volumes | grep '^notes-rows.*00000002.*available.*KiB'");
     first.wait_for("fleetctl list-volumes | grep '^notes-rows@00000001.*old-copy'");
