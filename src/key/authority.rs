@@ -9,6 +9,7 @@ use rcgen::{
     KeyUsagePurpose, SanType, SerialNumber, date_time_ymd,
 };
 
+use crate::credentials::ISSUER;
 use crate::pair::Pair;
 use crate::{ClusterKey, IdentityRecord, Role};
 
@@ -65,7 +66,7 @@ impl Authority {
     /// The authority of the cluster with this key.
     pub fn new(key: &ClusterKey) -> Self {
         let mut params = lasting();
-        params.distinguished_name.push(DnType::CommonName, format!("Proa cluster {}", key.cluster()));
+        params.distinguished_name.push(DnType::CommonName, format!("{ISSUER}{}", key.cluster()));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let pair = Pair::derive(key, "authority", b"");

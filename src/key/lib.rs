@@ -8,6 +8,7 @@
 
 mod authority;
 mod cipher;
+mod credentials;
 mod disk;
 mod file;
 mod inventory;
@@ -19,6 +20,7 @@ mod secret;
 
 pub use authority::{Authority, Identity, MACHINE_HOST, Person, made_unix_s};
 pub use cipher::CipherKey;
+pub use credentials::{MAX_CREDENTIAL_BYTES, role_in};
 pub use disk::{UnlockKey, fingerprint, seal_recovery_key};
 pub use file::{BadFile, Keys};
 pub use inventory::{BadName, IDENTITIES_PREFIX, IdentityRecord, Sighting, check_name, revocation_warning};

@@ -156,8 +156,17 @@ pub async fn resolve(remote: &Remote, loaded: &mut Loaded, wishes: Wishes) -> Re
     let inputs = read_inputs(loaded, wishes)?;
     // One service's secret may be in the context of another.
     let secret_files = Vec::from_iter(inputs.values().flat_map(|it| it.secret_files.clone()));
+    let mut credentials = std::collections::BTreeSet::new();
     for (name, input) in &inputs {
-        input.list(&secret_files).map_err(|error| message(format!("{name}: {error}")))?;
+        let listings = input.list(&secret_files).map_err(|error| message(format!("{name}: {error}")))?;
+        credentials.extend(listings.into_iter().flat_map(|it| it.credentials));
+    }
+    for path in credentials {
+        eprintln!(
+            "WARNING: {} is left out of the build, because it gives access to a cluster; add it to .dockerignore, and \
+             pass it as a secret if a service needs it",
+            proa_base::text::printable(&path.to_string_lossy())
+        );
     }
     let (mut references, mut built) =
         (loaded_images(remote, loaded, inputs.is_empty()).await?, BTreeMap::new());

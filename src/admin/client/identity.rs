@@ -1,5 +1,7 @@
 //! The operator's identity and key files.
 
+use std::fs::File;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use proa_base::{file::replace_secret, random::random, text::decode_any};
@@ -119,6 +121,33 @@ impl<'a> KeyFile<'a> {
     }
 
     pub fn save(&self) -> Result {
-        if self.path.exists() { Ok(()) } else { write(self.path, &Keys::new(self.key.clone()).render()) }
+        if self.path.exists() {
+            return Ok(());
+        }
+        if std::path::absolute(self.path)?.ancestors().any(|it| it.join(".git").exists()) {
+            ignore_in_git(self.path)?;
+        }
+        write(self.path, &Keys::new(self.key.clone()).render())
     }
+}
+
+/// Adds a file to the `.gitignore` of its directory, unless that has it.
+pub(crate) fn ignore_in_git(path: &Path) -> Result {
+    let (list, name) =
+        (path.with_file_name(".gitignore"), path.file_name().unwrap_or_default().to_string_lossy());
+    let line = name.chars().fold("/".to_owned(), |mut line, letter| {
+        line.extend("\\*?[ ".contains(letter).then_some('\\').into_iter().chain([letter]));
+        line
+    });
+    let append = || {
+        let mut file = File::options().read(true).append(true).create(true).open(&list)?;
+        let mut old = Vec::new();
+        file.read_to_end(&mut old)?;
+        let separator = if old.is_empty() || old.ends_with(b"\n") { "" } else { "\n" };
+        match decode_any(&old).lines().any(|it| it == line) {
+            true => Ok(()),
+            false => writeln!(file, "{separator}{line}"),
+        }
+    };
+    append().about(format!("cannot write {}", list.display()))
 }

@@ -66,6 +66,7 @@ impl Init {
             .mode(0o700)
             .create(&self.directory)
             .about(self.directory.display())?;
+        [&key_path, &data_path].into_iter().try_for_each(|path| identity::ignore_in_git(path))?;
         key.save()?;
         replace_secret(&std::path::absolute(&data_path)?, &data).about(data_path.display())?;
         // Printed last, because a closed pipe terminates the process.
@@ -121,6 +122,7 @@ impl Init {
         if output.exists() {
             return Err(format!("{} exists; remove it to create it again", output.display()).into());
         }
+        identity::ignore_in_git(&output)?;
         DirBuilder::new().mode(0o700).create(&work).about(work.display())?;
         let result = self.build(image, format, &work).and_then(|()| {
             fs::set_permissions(work.join("output"), Permissions::from_mode(0o600))?;

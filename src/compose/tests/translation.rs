@@ -123,6 +123,18 @@ fn a_sidecar_follows_its_owner_which_serves_its_routes() {
 }
 
 #[test]
+fn a_cluster_key_is_shipped_only_if_it_is_named() {
+    let key = proa_key::ClusterKey::from_random([7; 16]).reveal();
+    let shipped = |mount: &str| {
+        let project = service(&format!("volumes: ['{mount}']")).with("prod/key.txt", &key);
+        let (services, warnings) = project.translate().unwrap();
+        let files = services["shop-web"]["confidential"]["files"].as_object().unwrap().clone();
+        (files.values().any(|it| !it["content"].is_null()), warnings.contains("key.txt is not shipped"))
+    };
+    assert_eq!(["./prod:/a", "./prod:/a:ro", "./prod/key.txt:/a:ro"].map(shipped), [(false, true), (false, true), (true, false)]);
+}
+
+#[test]
 fn a_writable_volume_limits_a_service_to_one_replica() {
     let (services, warnings) = service("scale: 2\nvolumes: ['/srv:/srv']").translate().unwrap();
     assert_eq!(services["shop-web"]["replicas"], 1);

@@ -92,6 +92,13 @@ pub fn ship(
         let remaining = MAX_CONFIDENTIAL_BYTES.saturating_sub(service.confidential_bytes);
         let content =
             (!is_directory).then(|| files.read(&path, remaining + 1)).transpose().map_err(unreadable)?;
+        if path != root && content.as_deref().and_then(proa_key::role_in).is_some_and(proa_key::Role::is_root)
+        {
+            service.findings.warnings.insert(source.diagnostic(format!(
+                "{path} is not shipped: it gives root access to a cluster; to ship it anyway, mount that file itself"
+            )));
+            continue;
+        }
         add(service, &key, content, ownership.apply(metadata))?;
         let names = if is_directory { files.list(&path).map_err(unreadable)? } else { Vec::new() };
         for name in names.iter().filter(|name| *name != ".git") {

@@ -82,7 +82,7 @@ impl Context {
     }
 
     /// The entries that are sent, in a fixed order. `DOCKERFILE.dockerignore` takes precedence over `.dockerignore`,
-    /// and the files of `secrets` are always left out.
+    /// and the files of `secrets` and a cluster's credentials are always left out.
     ///
     /// # Errors
     /// A directory cannot be read, or the context exceeds a limit.
@@ -93,7 +93,8 @@ impl Context {
                 Some(file) => Rules::parse(&read_text(&file)?).about(file.display())?,
                 None => Rules::default(),
             };
-        let mut listing = Listing { root: &self.directory, entries: Vec::new(), size_bytes: 0 };
+        let mut listing =
+            Listing { root: &self.directory, entries: Vec::new(), size_bytes: 0, credentials: Vec::new() };
         listing.visit(Path::new(""), (&rules, &rules.root()), secrets, Instant::now() + SURVEY_TIME)?;
         if listing.is_too_large() { Err(listing.describe_excess().into()) } else { Ok(listing) }
     }
@@ -128,6 +129,16 @@ pub struct Listing<'a> {
     root: &'a Path,
     entries: Vec<(PathBuf, Metadata)>,
     size_bytes: u64,
+    /// The files that are left out because they give access to a cluster.
+    pub credentials: Vec<PathBuf>,
+}
+
+/// Whether a file has a cluster key or an identity, or is an image that `proactl init` has put beside its key.
+fn is_credential(path: &Path, size_bytes: u64) -> bool {
+    let has_one = |path: &Path| read_bytes(path).is_ok_and(|it| proa_key::role_in(&it).is_some());
+    let is_image = ["proa.img", "proa.iso", "proa.qcow2"].iter().any(|name| path.ends_with(name));
+    (size_bytes <= proa_key::MAX_CREDENTIAL_BYTES as u64 && has_one(path))
+        || (is_image && has_one(&path.with_file_name("key.txt")))
 }
 
 impl Listing<'_> {
@@ -172,6 +183,12 @@ impl Listing<'_> {
                 } else {
                     count - 1
                 });
+            } else if is_included
+                && !is_secret
+                && metadata.is_file()
+                && is_credential(&child.path(), metadata.len())
+            {
+                self.credentials.push(child.path());
             } else if is_included && !is_secret && (metadata.is_file() || metadata.is_symlink()) {
                 self.size_bytes = self.size_bytes.saturating_add(metadata.len());
                 self.entries.push((name, metadata));
@@ -266,4 +283,26 @@ fn open_listed(path: &Path, listed: &Metadata) -> io::Result<File> {
     let opened = file.metadata()?;
     let is_same = (opened.dev(), opened.ino(), opened.len()) == (listed.dev(), listed.ino(), listed.len());
     is_same.then_some(file).ok_or_else(|| io::Error::other("it has changed meanwhile"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_proactl_init_are_not_sent() {
+        let (directory, key) =
+            (tempfile::tempdir().unwrap(), proa_key::ClusterKey::from_random([7; 16]).reveal());
+        let data = format!("proa:\n  key: {key}\n");
+        for (name, content) in
+            [("app", "code"), ("key.txt", &key), ("proa.iso", "image"), ("user-data", &data)]
+        {
+            fs::write(directory.path().join(name), content).unwrap();
+        }
+        let context = Context::open(directory.path().to_str().unwrap()).unwrap();
+        let listing = context.list(None, &[]).unwrap();
+        assert_eq!(Vec::from_iter(listing.entries.iter().map(|(name, _)| name)), [Path::new("app")]);
+        assert_eq!(listing.credentials.len(), 3);
+    }
 }
