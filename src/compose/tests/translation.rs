@@ -135,6 +135,19 @@ fn a_cluster_key_is_shipped_only_if_it_is_named() {
 }
 
 #[test]
+fn a_published_port_bypasses_a_guarded_route_only_with_an_address() {
+    let with = |port: &str, options: &str| {
+        service(&format!("ports: ['{port}']\nx-proa: {{routes: [{{url: a.test, port: 80{options}}}]}}"))
+    };
+    let guard = ", allow: 10.0.0.0/8";
+    with("8080:80", guard).assert_refused("4: services.web.ports: the port would bypass the access control of https://a.test");
+    with("80", guard).assert_refused("'0.0.0.0::80'");
+    for (port, options) in [("0.0.0.0:8080:80", guard), ("8080:80/udp", guard), ("2222:22", guard), ("8080:80", "")] {
+        assert!(with(port, options).translate().is_ok(), "{port}{options}");
+    }
+}
+
+#[test]
 fn a_writable_volume_limits_a_service_to_one_replica() {
     let (services, warnings) = service("scale: 2\nvolumes: ['/srv:/srv']").translate().unwrap();
     assert_eq!(services["shop-web"]["replicas"], 1);

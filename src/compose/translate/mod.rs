@@ -120,6 +120,7 @@ pub fn translate(
     }
     let pairs = sidecars::apply(project, &mut services, &mut findings);
     colocation::apply(&mut services, &pairs);
+    routes::check_published_ports(project, &services, &mut findings);
     warnings.extend(findings.warnings);
     if !findings.errors.is_empty() {
         return Err(findings.errors.into_iter().collect());

@@ -1,11 +1,15 @@
 //! A service's HTTP routes, from `x-proa.routes` or else from Traefik's labels.
 
+use std::collections::BTreeMap;
+
 use proa_fleet_model::service::route::{PROXY_PORTS, Route, parse_port};
 use proa_fleet_model::service::route_policy::{
     BasicAuth, Credentials, Headers, Policy, RateLimit, Redirect, Token, Users, parse_user,
 };
+use proa_fleet_model::service::{name::Name, spec::Definition};
 
-use super::{Service, count, milliseconds, shipping, sidecars, traefik};
+use super::{Findings, Service, count, milliseconds, service_name, shipping, sidecars, traefik};
+use crate::loader::Project;
 use crate::node::Node;
 
 pub const KEY: &str = "x-proa.routes";
@@ -143,6 +147,31 @@ fn redirects_to_itself(route: &Route) -> bool {
 
 fn tcp_ports(service: &Node) -> impl Iterator<Item = &Node> {
     service.list("ports").iter().filter(|port| port.text("protocol").eq_ignore_ascii_case("tcp"))
+}
+
+/// Refuses a published port that leads past a route's login or allow list, unless the file gives it an address.
+pub fn check_published_ports(
+    project: &Project,
+    services: &BTreeMap<Name, Definition>,
+    findings: &mut Findings,
+) {
+    for (key, node) in project.root.map("services") {
+        let Some(service) = service_name(project, key).and_then(|name| services.get(&name)) else { continue };
+        let network = &service.spec.network;
+        for port in tcp_ports(node).filter(|it| it.text("host_ip").is_empty() && !network.ports.is_empty()) {
+            let is_bypassed =
+                |it: &&Route| it.policy.restricts_access() && it.port.map(i64::from) == port.int("target");
+            if let Some(route) = network.routes.iter().find(is_bypassed) {
+                findings.errors.insert(port.diagnostic(format!(
+                    "services.{key}.ports: the port would bypass the access control of {}; replace it with expose, or \
+                     give it an address, such as '127.0.0.1:{1}:{2}', or '0.0.0.0:{1}:{2}' to admit everyone",
+                    route.url(),
+                    port.text("published"),
+                    route.port.unwrap_or_default()
+                )));
+            }
+        }
+    }
 }
 
 /// Whether a service publishes a port that routes need.

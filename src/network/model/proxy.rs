@@ -136,9 +136,10 @@ fn claims(state: &State) -> BTreeMap<String, Claim<'_>> {
 impl Routes {
     /// Computes the table.
     pub fn plan(state: &State) -> Self {
-        let mut routes = Self::default();
+        let (mut routes, mut guarded) = (Self::default(), BTreeSet::new());
         for (url, claim) in claims(state) {
             let route = claim.route;
+            guarded.extend(route.policy.restricts_access().then(|| url.clone()));
             routes.hosts.extend(route.tls_host().map(str::to_owned));
             if route.tls {
                 routes
@@ -163,7 +164,24 @@ impl Routes {
                 .map
                 .insert(url, format!("{destination}:{stripped}:{}{options}", policy::backend(&route.policy)));
         }
+        if !guarded.is_empty() {
+            routes.add_lowercase_urls(&guarded);
+        }
         routes
+    }
+
+    /// Adds each URL in lower case, with the ID of its route if that is `guarded`. Of equal URLs, a guarded one counts.
+    fn add_lowercase_urls(&mut self, guarded: &BTreeSet<String>) {
+        let mut entries = BTreeMap::new();
+        for (url, entry) in self.map.iter().filter(|(key, _)| key.contains("://")) {
+            let value = entries
+                .entry(url.to_lowercase().replacen("://", "-lower://", 1))
+                .or_insert("open".to_owned());
+            if guarded.contains(url) {
+                *value = entry.rsplit(':').next().unwrap_or_default().to_owned();
+            }
+        }
+        self.map.extend(entries);
     }
 
     /// [`Self::map`] with the credentials. A route whose credentials are absent responds with 503.

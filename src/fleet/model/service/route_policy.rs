@@ -111,6 +111,11 @@ pub struct Redirect {
 }
 
 impl Policy {
+    /// Whether only some clients are admitted.
+    pub fn restricts_access(&self) -> bool {
+        self.basic_auth.is_some() || !self.allow.is_empty()
+    }
+
     /// Whether the proxy needs the route's [`Credentials`].
     pub fn has_credentials(&self) -> bool {
         self.basic_auth.is_some() || self.has_request_headers

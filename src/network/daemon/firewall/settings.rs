@@ -27,7 +27,7 @@ pub const PROGRAM: Program = Program {
         setting(
             "cluster-ports",
             "",
-            "more ports of the machine to restrict to those networks, such as 22,161/udp",
+            "more ports, also published ones, to restrict to those networks, such as 22,161/udp",
             |value| parse_ports(value).map(drop),
         ),
     ],

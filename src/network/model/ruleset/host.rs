@@ -207,4 +207,10 @@ fn cluster_ports(table: &mut Table, policy: &Policy, bridges: &BTreeSet<&str>) {
     let [tcp, udp] = [Protocol::Tcp, Protocol::Udp].map(|protocol| list(policy.ports(protocol)));
     let input = rules!["tcp dport {tcp} goto cluster-ports", "udp dport {udp} goto cluster-ports"];
     table.base_chain("input", "filter hook input priority 0", input);
+    // A published port never reaches the input hook.
+    let published = policy.cluster_ports.iter().map(|(protocol, port)| {
+        let protocol = if *protocol == Protocol::Tcp { "tcp" } else { "udp" };
+        format!("{protocol} dport {port} fib daddr type local goto cluster-ports")
+    });
+    table.base_chain("published-ports", "filter hook prerouting priority -155", published.collect());
 }

@@ -63,12 +63,13 @@ pub fn check(site: &Site) {
         ("private",  "10.99.0.1:8091".into()),
         ("private",  "10.99.0.1:9000".into()),
         ("private",  "10.99.0.1:9001".into()),
-        // The cluster's default ports, a configured one, and one of `firewall.cluster-ports`.
+        // The cluster's default ports, a configured one, and those of `firewall.cluster-ports`.
         ("cluster",  "192.0.2.1:2387".into()),
         ("cluster",  "192.0.2.1:2379".into()),
         ("cluster",  "192.0.2.1:4001".into()),
         ("cluster",  "192.0.2.1:2381".into()),
         ("cluster",  "192.0.2.1:9002".into()),
+        ("cluster",  "192.0.2.1:8082".into()),
         ("bridge",   "172.17.42.1:2379".into()),
         ("bridge",   "172.17.42.1:9000".into()),
         ("lan",      "10.99.0.254:9000".into()),

@@ -21,7 +21,7 @@ use serde_json::json;
 use super::replica::{self, Replica, TIMEOUT, get, inside};
 use crate::services::expect;
 
-const PARAMETERS: &str = "firewall.cluster-networks=10.99.0.0/24 firewall.cluster-ports=9002 \
+const PARAMETERS: &str = "firewall.cluster-networks=10.99.0.0/24 firewall.cluster-ports=9002,8082 \
                           etcd.listen-client-urls=http://0.0.0.0:2379 etcd.listen-metrics-urls=http://0.0.0.0:2381";
 /// The wait for a connection that must not succeed. It covers one retransmission.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -97,6 +97,7 @@ fn start() -> Option<Site> {
         "ports": [
             { "published": 8080, "target": 80, "protocol": "tcp" },
             { "published": 8081, "target": 80, "protocol": "tcp", "address": "10.99.0.1" },
+            { "published": 8082, "target": 80, "protocol": "tcp" },
         ],
     });
     let web = Replica::start(&cluster.machines[1], "shop-web@1", &network);
