@@ -227,6 +227,7 @@ pub static SERVICE: Kind = Object(&[
     ("provider", Object(&[("type", Required(&Text)), ("options", Named(&Short(short::single, &List(&Scalar))))])),
     ("models", Short(short::names, &Named(&Nullable(&Object(&[("endpoint_var model_var", Text)]))))),
     ("x-proa", Object(&[
+        ("access", Short(short::single, &List(&OneOf(&["store", "cluster", "link-local"])))),
         ("at_most_once", Bool),
         ("schedule", Text),
         ("stateful", Explicit(&Bool)),

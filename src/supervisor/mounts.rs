@@ -121,6 +121,15 @@ fn attempt(
                 directory.join(copy)
             }
         };
+        // podman has subpaths only for volumes.
+        if let Some(file) = mount.data_file() {
+            let kept = mount.options.iter().filter(|it| !it.starts_with("subpath=")).cloned().collect();
+            options.push(mount_option(
+                &source.join(file).to_string_lossy(),
+                &Mount { options: kept, ..mount.clone() },
+            ));
+            continue;
+        }
         let option = mount_option(&source.to_string_lossy(), mount);
         if mount.options.iter().any(|option| option == "nocopy") && !option.contains("nocopy") {
             eprintln!("warning: nocopy has no effect on {}, which has a subpath or a colon", mount.target);

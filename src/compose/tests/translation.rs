@@ -29,6 +29,8 @@ fn keys_become_fields_of_the_definition() {
         ("init: true\nulimits: {nofile: 9}",   OPTIONS, json!(["--init", "--ulimit=nofile=9:9"])),
         ("deploy: {resources: {limits: {cpus: '.5', memory: 1k}}}", OPTIONS, json!(["--cpus=0.5", "--memory=1024"])),
         ("network_mode: host\ndns: 10.0.0.1",  OPTIONS, json!(["--network=host", "--dns=10.0.0.1"])),
+        ("init: true",                         "/spec/network/access", json!([])),
+        ("x-proa: {access: link-local, store_prefixes: /a/}", "/spec/network/access", json!(["store", "link-local"])),
         ("network_mode: host",                 "/spec/placement/maxPerMachine", json!(1)),
         ("networks: [host]\n\nnetworks: {host: {external: true}}", OPTIONS, json!(["--network=host"])),
         ("ports: ['53:5353/udp', '[::]:53:5353/udp']", "/spec/network/ports", json!([{"published": 53, "target": 5353, "protocol": "udp"}])),
@@ -56,6 +58,10 @@ fn keys_become_fields_of_the_definition() {
         ("volumes: ['./conf:/a']",             "/confidential/files/a~1file", file(1000, 0o664)),
         ("volumes: ['./conf:/a:ro']",          "/confidential/files/a~1file", file(0, 0o644)),
         ("volumes: ['$PWD/conf/file:/a']",     SOURCE, json!({"shipped": "a"})),
+        ("volumes: ['./conf/file:/a']",        "/spec/workload/container/mounts/0/options", json!(["ro"])),
+        ("volumes: ['./conf/file:/a:rw']",     "/spec/volumes", pinned("/var/lib/proa/stacks/shop/_files/conf-file", false, true)),
+        ("volumes: ['./conf/file:/a:rw']",     "/confidential/files/a~1file", file(1000, 0o664)),
+        ("volumes: ['./conf/file:/a:ro']\n\n  b: {image: b, volumes: ['./conf/file:/b:rw']}", "/spec/volumes", pinned("/var/lib/proa/stacks/shop/_files/conf-file", true, true)),
         ("secrets: [s]\n\nsecrets: {s: {environment: SET}}", "/confidential/files/run-secrets-s", file(0, 0o444)),
         ("configs: [c]\n\nconfigs: {c: {file: conf/file}}", "/confidential/files/c", file(0, 0o444)),
         ("secrets: [s]\n\nsecrets: {s: {external: true, name: token}}", "/spec/secrets", json!(["token"])),
@@ -100,6 +106,7 @@ fn a_sidecar_follows_its_owner_which_serves_its_routes() {
         ("init: true",              shares, "/shop-web/spec/update/stopFirst", json!(true)),
         ("init: true",              &routed, "/shop-web/spec/network/routes/0/port", json!(81)),
         ("init: true",              &routed, "/shop-side/spec/network", json!({"networks": {}})),
+        ("init: true",              "network_mode: 'service:web', x-proa: {access: [cluster]}", "/shop-web/spec/network/access", json!(["cluster"])),
         ("scale: 3",                shares, "/shop-side/replicas", json!(3)),
         ("x-proa: {stateful: true}\nvolumes: [/a]", shares, "/shop-side/spec/placement/constraints", follows),
         ("deploy: {mode: global}",  shares, "/shop-side/spec/global", json!(true)),
@@ -131,7 +138,10 @@ fn a_cluster_key_is_shipped_only_if_it_is_named() {
         let files = services["shop-web"]["confidential"]["files"].as_object().unwrap().clone();
         (files.values().any(|it| !it["content"].is_null()), warnings.contains("key.txt is not shipped"))
     };
-    assert_eq!(["./prod:/a", "./prod:/a:ro", "./prod/key.txt:/a:ro"].map(shipped), [(false, true), (false, true), (true, false)]);
+    assert_eq!(
+        ["./prod:/a", "./prod:/a:ro", "./prod/key.txt:/a:ro"].map(shipped),
+        [(false, true), (false, true), (true, false)]
+    );
 }
 
 #[test]
@@ -140,9 +150,12 @@ fn a_published_port_bypasses_a_guarded_route_only_with_an_address() {
         service(&format!("ports: ['{port}']\nx-proa: {{routes: [{{url: a.test, port: 80{options}}}]}}"))
     };
     let guard = ", allow: 10.0.0.0/8";
-    with("8080:80", guard).assert_refused("4: services.web.ports: the port would bypass the access control of https://a.test");
+    with("8080:80", guard)
+        .assert_refused("4: services.web.ports: the port would bypass the access control of https://a.test");
     with("80", guard).assert_refused("'0.0.0.0::80'");
-    for (port, options) in [("0.0.0.0:8080:80", guard), ("8080:80/udp", guard), ("2222:22", guard), ("8080:80", "")] {
+    for (port, options) in
+        [("0.0.0.0:8080:80", guard), ("8080:80/udp", guard), ("2222:22", guard), ("8080:80", "")]
+    {
         assert!(with(port, options).translate().is_ok(), "{port}{options}");
     }
 }

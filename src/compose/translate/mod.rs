@@ -187,6 +187,7 @@ impl Service<'_> {
         deploy::translate(&mut self);
         network::translate(&mut self);
         network::store_prefixes(&mut self);
+        network::access(&mut self);
         routes::translate(&mut self);
         mounts::translate(&mut self);
         shipping::secrets_and_configs(&mut self);

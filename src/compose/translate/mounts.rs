@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
-use proa_fleet_model::service::container::{Mount, MountSource};
+use proa_fleet_model::service::container::{Mount, MountSource, Permissions, ShippedFile};
 use proa_fleet_model::service::name::Name;
 use proa_fleet_model::service::spec::Volume;
 use proa_fleet_model::service::stateful::SLOT;
-use proa_volume_model::source::{STACKS_DIRECTORY, fingerprint, implicit_name, is_nfs, is_system};
+use proa_volume_model::source::{STACKS_DIRECTORY, escape, fingerprint, implicit_name, is_nfs, is_system};
 
 use super::Service;
 use super::shipping::{self, Ownership};
@@ -17,6 +17,8 @@ use crate::node::Node;
 use crate::short_syntax::UNKNOWN_OPTIONS;
 
 const KEY: &str = "volumes";
+/// The name of a writable file in its data directory.
+const DATA_FILE: &str = "file";
 /// The parts of `/usr` that containers borrow from their host.
 const USR_TREES: &str =
     "bin include lib lib64 libexec sbin src share/ca-certificates share/dbus-1 share/zoneinfo";
@@ -43,11 +45,19 @@ pub fn written_paths(project: &Project, files: &dyn Files) -> BTreeSet<String> {
     let binds = services
         .flat_map(|it| it.list(KEY))
         .filter(|it| it.text("type") == "bind" && !it.is_set("read_only"));
-    let is_shipped = |source: &Node| {
-        source.is_local && files.metadata(&source.string()).is_ok_and(|it| it.kind != FileKind::Directory)
-    };
-    let sources = binds.filter_map(|bind| bind.get("source")).filter(|source| !is_shipped(source));
-    sources.map(|source| machine_path(project, source)).filter(|path| !is_system(path)).collect()
+    let paths = binds.filter_map(|bind| match bind.get("source")? {
+        source if is_local_file(files, source) => {
+            bind.get("read_only").map(|_| file_directory(project, source))
+        }
+        source => Some(machine_path(project, source)),
+    });
+    paths.filter(|path| !is_system(path)).collect()
+}
+
+/// The data directory that keeps a local file which some service mounts with an explicit `rw`.
+fn file_directory(project: &Project, source: &Node) -> String {
+    let root = format!("{STACKS_DIRECTORY}/{}", project.name);
+    format!("{root}/_files/{}", escape(&machine_path(project, source)[root.len()..]))
 }
 
 /// The path of a bind mount's source on the machine. It does not depend on where the project is checked out.
@@ -135,7 +145,7 @@ fn options(Item { node, read_only, .. }: Item) -> Vec<String> {
     options.into_iter().flatten().collect()
 }
 
-/// The source of a mount, or `None` if the mount became a podman option.
+/// The source of a mount, or `None` if the mount became a podman option or has been added.
 fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<MountSource>, String> {
     let node = item.node;
     if target.trim_start_matches('/').find(':') == Some(1) {
@@ -159,6 +169,9 @@ fn source(service: &mut Service, item: Item, target: &str) -> Result<Option<Moun
     match (node.text("type"), node.nonzero("source")) {
         ("bind", Some(source)) if is_windows_path(&source.string()) => {
             return Err("the source is a Windows path; expected a relative path, a path on the machines, or a volume name of two or more characters".to_owned());
+        }
+        ("bind", Some(source)) if is_local_file(service.files, source) => {
+            file(service, item, source, target)?
         }
         ("bind", Some(source)) => return bind(service, item, source, target).map(Some),
         ("volume", Some(source)) => return named_volume(service, item, &source.string()).map(Some),
@@ -278,6 +291,41 @@ fn nfs_volume(service: &mut Service, item: Item, volume: &Node, name: &str) -> R
     Ok(format!("{name}_nfs-{:.8}", fingerprint(export.as_bytes())))
 }
 
+fn is_local_file(files: &dyn Files, source: &Node) -> bool {
+    source.is_local && files.metadata(&source.string()).is_ok_and(|it| it.kind != FileKind::Directory)
+}
+
+/// Adds the mount of a local file. Most are configuration, so only an explicit `rw` makes one data that pins its service.
+fn file(service: &mut Service, item: Item, source: &Node, target: &str) -> Result<(), String> {
+    let path = file_directory(service.project, source);
+    let read_only = item.read_only || item.node.get("read_only").is_none();
+    let (is_data, mut options) = (service.written.contains(&path), options(Item { read_only, ..item }));
+    if read_only && !item.read_only {
+        let remedy = "add :ro, or :rw to keep the service's writes and pin it to its machine";
+        service.warn_at(source, KEY, format!("{target} is mounted read-only; {remedy}"));
+    }
+    let key = shipping::ship(
+        service,
+        source,
+        target,
+        if is_data { Ownership::Preserve } else { Ownership::RootIfPublic },
+    )?;
+    let source = if is_data {
+        let files = &mut service.confidential.files;
+        let directory =
+            ShippedFile { content: None, permissions: Permissions { uid: 0, gid: 0, mode: 0o700 } };
+        let content = files.insert(key.clone(), directory).expect("it has been shipped");
+        files.insert(format!("{key}/{DATA_FILE}"), content);
+        options.push(format!("subpath={DATA_FILE}"));
+        service.spec.volumes.insert(Volume { source: path.clone(), read_only, owned: true });
+        MountSource::Host { path, create: true, seed: Some(key) }
+    } else {
+        MountSource::Shipped(key)
+    };
+    service.container.mounts.push(Mount { source, target: target.to_owned(), options });
+    Ok(())
+}
+
 fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Result<MountSource, String> {
     let (local, path) = (source.string(), machine_path(service.project, source));
     if !local.starts_with('/') {
@@ -288,16 +336,13 @@ fn bind(service: &mut Service, item: Item, source: &Node, target: &str) -> Resul
     let may_create = !item.node.get("bind.create_host_path").is_some_and(Node::is_zero);
     let mut seed = None;
     if source.is_local {
-        let ownership = if item.read_only { Ownership::RootIfPublic } else { Ownership::Preserve };
         match service.files.metadata(&local).map(|metadata| metadata.kind) {
             Ok(FileKind::Directory) if is_data => {
                 seed = Some(shipping::ship(service, source, target, Ownership::Preserve)?)
             }
             Ok(_) => {
-                if !item.read_only {
-                    service.warn_at(source, KEY, format!("{target} is a copy, and writes to it are lost when the container stops; add :ro, or mount its directory"));
-                }
-                return shipping::ship(service, source, target, ownership).map(MountSource::Shipped);
+                return shipping::ship(service, source, target, Ownership::RootIfPublic)
+                    .map(MountSource::Shipped);
             }
             Err(error) if error.kind() != ErrorKind::NotFound || !may_create => {
                 return Err(format!("cannot read {local}: {error}"));

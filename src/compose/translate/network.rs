@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use proa_fleet_model::service::network::{Protocol, PublishedPort};
+use proa_fleet_model::service::network::{Access, Protocol, PublishedPort};
 
 use super::{Service, sidecars};
 use crate::node::Node;
@@ -77,6 +77,18 @@ pub fn store_prefixes(service: &mut Service) {
     if service.spec.network.networks.is_empty() && !sidecars::is_sidecar(service.node) {
         service.refuse(KEY, "the store recognizes a stack only in the service network; remove network_mode");
     }
+}
+
+/// The protected destinations that a service asks for. Those of a sidecar go to its owner later.
+pub fn access(service: &mut Service) {
+    const KEY: &str = "x-proa.access";
+    if service.spec.network.networks.is_empty() && !sidecars::is_sidecar(service.node) {
+        return service.ignore(KEY, "it applies only in the service network");
+    }
+    let parse =
+        |item: &Node| serde_json::from_value(item.string().into()).expect("the schema has checked it");
+    let implied = (!service.spec.store_prefixes.is_empty()).then_some(Access::Store);
+    service.spec.network.access = Some(service.node.list(KEY).iter().map(parse).chain(implied).collect());
 }
 
 fn host_network(service: &mut Service) {

@@ -116,6 +116,9 @@ fn conflict(
 
 fn join(sidecar: &mut Definition, owner: &mut Definition) {
     owner.spec.network.routes.append(&mut sidecar.spec.network.routes);
+    if let (Some(asked), Some(all)) = (sidecar.spec.network.access.take(), &mut owner.spec.network.access) {
+        all.extend(asked);
+    }
     owner.confidential.routes.append(&mut sidecar.confidential.routes);
     if !sidecar.spec.job {
         owner.spec.placement.constraints.extend(sidecar.spec.placement.constraints.iter().cloned());

@@ -14,7 +14,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use proa_fleet_model::service::network::Protocol;
+use proa_fleet_model::service::network::{Access, Protocol};
 use sha1::{Digest, Sha1};
 
 use crate::{
@@ -34,6 +34,11 @@ const IN_FLANNEL: &str = "& 0.0.0.192 == 0.0.0.192";
 const IS_ALLOCATED: &str = "& 255.255.255.0 @allocated";
 /// Completes a match of any other address.
 const IS_OUTSIDE: &str = "& 255.255.255.0 != @allocated";
+
+/// The store's client ports.
+const STORE_PORTS: &str = "{ 2379, 4001 }";
+/// The store's peers, the machine API, and the usual port of fleetd's API.
+const CLUSTER_PORTS: &str = "{ 2380, 2387, 49153 }";
 
 macro_rules! rules {
     ($($rule:literal),* $(,)?) => { vec![$(format!($rule)),*] };
@@ -57,6 +62,7 @@ pub fn plan(state: &State, rotation: &Rotation) -> Table {
     return_path(&mut table, state);
     handover(&mut table, state);
     networks(&mut table, state);
+    protected_destinations(&mut table, state);
     forward_filter(&mut table, state);
     input_filter(&mut table, state);
     output_filter(&mut table, state);
@@ -125,7 +131,7 @@ fn destination_nat(table: &mut Table, state: &State) {
         "iifname \"{VETH}*\" ip daddr {{ {dns}, {DOCKER_DNS} }} udp dport 53 dnat to 127.0.0.1:{DNS_PORT}",
         "iifname \"{VETH}*\" ip daddr {{ {dns}, {DOCKER_DNS} }} tcp dport 53 dnat to 127.0.0.1:{DNS_PORT}",
         "iifname \"{VETH}*\" ip daddr vmap @services",
-        "iifname \"{VETH}*\" jump store",
+        "iifname \"{VETH}*\" ip saddr @access-store jump store",
         "iifname {FLANNEL} jump store",
         // podman's own DNS server, at the address of its bridge.
         "iifname \"podman*\" th dport 53 fib daddr . iif type local accept",
@@ -227,6 +233,24 @@ fn networks(table: &mut Table, state: &State) {
     table.set("external", "ipv4_addr", external);
 }
 
+/// The chain `to-machine` is for a replica's connections to a machine's own ports.
+fn protected_destinations(table: &mut Table, state: &State) {
+    let sets = [
+        ("access-store", Access::Store),
+        ("access-cluster", Access::Cluster),
+        ("access-link-local", Access::LinkLocal),
+    ];
+    for (name, destination) in sets {
+        let allowed = state.endpoints.values().filter(|it| it.definition.network.allows(destination));
+        table.set(name, "ipv4_addr", allowed.map(|it| it.address).collect::<BTreeSet<_>>());
+    }
+    let rules = rules![
+        "tcp dport {STORE_PORTS} ip saddr != @access-store goto refuse",
+        "tcp dport {CLUSTER_PORTS} ip saddr != @access-cluster goto refuse",
+    ];
+    table.chain("to-machine", rules);
+}
+
 fn forward_filter(table: &mut Table, state: &State) {
     let (services, gateway) = (state.machine.range.services(), state.subnet.gateway());
     table.set("previous-holder", "ipv4_addr", state.floating.previous.map(|subnet| subnet.0));
@@ -250,6 +274,9 @@ fn forward_filter(table: &mut Table, state: &State) {
         "iifname \"{VETH}*\" ip saddr != @external goto refuse",
         // Published ports.
         "ct status dnat ct original ip daddr != {services} accept",
+        "iifname \"{VETH}*\" ip daddr @machines jump to-machine",
+        // A machine without a DHCP lease has such an address itself.
+        "iifname \"{VETH}*\" ip daddr 169.254.0.0/16 ip daddr != @machines ip saddr != @access-link-local goto refuse",
         "iifname {FLANNEL} ip daddr {IN_FLANNEL} accept",
         "iifname docker0 oifname {FLANNEL} accept",
         "ip daddr {IS_ALLOCATED} goto refuse",
@@ -307,6 +334,7 @@ fn input_filter(table: &mut Table, state: &State) {
         "ct state established,related accept",
         "ip daddr 127.0.0.1 th dport {DNS_PORT} accept",
         "ip saddr != @external goto refuse",
+        "jump to-machine",
     ];
     table.base_chain("filter-input", "filter hook input priority -5", input);
 }

@@ -10,7 +10,7 @@ const SERVICE: &str = r#"
     command: httpd -f -h /www
     user: "7"
     healthcheck: {test: 'test -e /tmp/started && timeout 6 sleep 0.4', interval: 100ms, timeout: 7s, retries: 1, start_period: 1m}
-    x-proa: {readiness: {test: 'timeout 6 sleep 0.4', interval: 100ms, timeout: 7s, retries: 1}}
+    x-proa: {access: [store], readiness: {test: 'timeout 6 sleep 0.4', interval: 100ms, timeout: 7s, retries: 1}}
     post_start:
       - command: [sh, -c, 'echo "first: $$(id -u) $$PWD $$TEXT"; touch /tmp/started']
         working_dir: /www

@@ -15,7 +15,7 @@ services:
     command: sleep 1000
     volumes: [/usr/bin/etcdctl:/bin/etcdctl:ro]
     deploy: {mode: global, update_config: {monitor: 1s, parallelism: 0}}
-    x-proa: {store_prefixes: [PREFIXES]}
+    x-proa: {access: [store], store_prefixes: [PREFIXES]}
 "#;
 const DENIED: &str = "permission denied";
 const ETCDCTL: &str = "etcdctl --endpoints=172.17.42.1:2379";

@@ -19,7 +19,8 @@ fn data_of_every_kind_is_imported_moved_saved_and_restored_from_the_trash() {
              mkdir '/srv/my [disk]' /srv/large; mount -t tmpfs -o size=8m disk '/srv/my [disk]'",
         );
     }
-    let mounts = "['./data:/data', '/srv/my [disk]:/disk', 'large:/large']";
+    let mounts = "['./data:/data', '/srv/my [disk]:/disk', 'large:/large', './app.db:/app.db:rw']";
+    first.write("/shop/app.db", "seed\n");
     let volumes = "{large: {driver_opts: {type: none, o: bind, device: /srv/large}}}";
     first.write(
         "/shop/compose.yaml",
@@ -38,7 +39,7 @@ fn data_of_every_kind_is_imported_moved_saved_and_restored_from_the_trash() {
         0,
         &["healthy on 00000002", "VOLUME /data/image is kept in shop_db_data-image"],
     );
-    first.ask("fleetctl exec shop-db sh -c 'for it in data/image disk large; do echo $it >/$it/rows; done'");
+    first.ask("fleetctl exec shop-db sh -c 'for it in data/image disk large; do echo $it >/$it/rows; done; echo order >>/app.db'");
 
     expect(
         first,
@@ -47,6 +48,7 @@ fn data_of_every_kind_is_imported_moved_saved_and_restored_from_the_trash() {
         &["Stop shop-db for the final pass", "Moved shop-db"],
     );
     assert_eq!(first.ask(READ), "brought data/image disk large\n");
+    assert_eq!(first.ask("fleetctl exec shop-db cat /app.db"), "seed\norder\n");
     assert_eq!(
         first.ask(
             "cat /srv/large/rows; cd /var/lib/proa/stacks/shop/data; stat -c '%u %h' rows; stat -c %b sparse"
@@ -148,7 +150,12 @@ fn a_plain_unit_is_protected_too(first: &Machine, second: &Machine) {
     expect(first, "proactl volume remove -y notes-rows", 1, &["notes.service uses"]);
     expect(first, "proactl volume remove -y 'shop:/srv/my [disk]@00000002'", 0, &["Removed"]);
 
-    expect(first, "fleetctl unpin --to 00000002 notes.service </dev/null", 1, &["WITHOUT DATA", "pass --yes"]);
+    expect(
+        first,
+        "fleetctl unpin --to 00000002 notes.service </dev/null",
+        1,
+        &["WITHOUT DATA", "pass --yes"],
+    );
     first.ask("fleetctl unpin --yes --to 00000002 notes.service");
     starts(second, 1);
     first.wait_for("fleetctl list-volumes | grep '^notes-rows.*00000002.*available.*KiB'");

@@ -1,6 +1,7 @@
 //! Findings about units, services, certificates and OS rollouts.
 
 use proa_fleet_model::service::status::{ServiceStatus, State};
+use proa_fleet_model::service::unsafe_defaults::UnsafeDefault;
 use proa_fleet_model::{service::certificates::ACME_PREFIX, service::records::Waiting};
 use proa_image_model::MIN_COPIES;
 use proa_machine_api::{age, status::reachable, view::View};
@@ -12,6 +13,7 @@ const STUCK_LOCK_S: u64 = 1800;
 
 pub(super) fn check(view: &View, now_unix_s: u64, findings: &mut Findings) {
     workloads(view, findings);
+    unsafe_defaults(view, findings);
     updates(view, now_unix_s, findings);
     for (host, state) in &view.pending_certificates {
         let remedy = format!(
@@ -56,6 +58,22 @@ fn workloads(view: &View, findings: &mut Findings) {
             findings.about([service.map_or(unit.name.as_str(), |it| it.name.as_str())], |it| {
                 it.error("failed-unit", cause, remedy)
             });
+        }
+    }
+}
+
+fn unsafe_defaults(view: &View, findings: &mut Findings) {
+    #[rustfmt::skip]
+    let rows = [
+        (UnsafeDefault::FullAccess,    "reach the store, the cluster's ports and link-local addresses", "add x-proa.access to those that need them"),
+        (UnsafeDefault::BypassedRoute, "publish a port that bypasses the access control of a route",    "replace the port with expose"),
+        (UnsafeDefault::WritableCopy,  "lose their writes to a mounted file when they stop",            "add :rw to the files that they write"),
+    ];
+    for (default, cause, remedy) in rows {
+        let affected = view.services.iter().filter(|it| !it.one_off && it.unsafe_defaults.contains(&default));
+        if let Some(names) = list(affected.map(|it| &it.name)) {
+            let remedy = format!("{remedy}, and deploy them again with the current fleetctl up");
+            findings.warning("unsafe-default", format!("these services {cause}: {names}"), remedy);
         }
     }
 }

@@ -128,6 +128,11 @@ impl Api {
             ServiceRoute::Up(name) => {
                 self.require(Feature { name: "a deployment", needs: ClusterVersion::OLDEST }).await?;
                 let submission: Submission = read(request, MAX_SUBMISSION_BYTES).await?;
+                let mut mounts = submission.stack.services.values().flat_map(|it| it.spec.mounts());
+                if !submission.options.dry_run && mounts.any(|it| it.data_file().is_some()) {
+                    self.require(Feature { name: "a writable file mount", needs: ClusterVersion(0, 3) })
+                        .await?;
+                }
                 let operation = if submission.options.dry_run { "dry run of stack" } else { "deploy stack" };
                 user.change(operation, name.as_str(), self.up(name, &submission)).await
             }

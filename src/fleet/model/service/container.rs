@@ -134,6 +134,14 @@ pub struct Mount {
     pub options: Vec<String>,
 }
 
+impl Mount {
+    /// The file to mount from a data directory, in place of the directory itself.
+    pub fn data_file(&self) -> Option<&str> {
+        let subpath = self.options.iter().find_map(|it| it.strip_prefix("subpath="));
+        subpath.filter(|_| matches!(self.source, MountSource::Host { seed: Some(_), .. }))
+    }
+}
+
 /// The source of a [`Mount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

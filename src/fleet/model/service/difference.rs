@@ -35,6 +35,7 @@ pub(super) fn fields(
         ("ports", a.network.ports != b.network.ports),
         ("routes", a.network.routes != b.network.routes || before.routes != after.routes),
         ("networks", a.network.networks != b.network.networks),
+        ("access", a.network.access != b.network.access),
         ("store prefixes", a.store_prefixes != b.store_prefixes),
         ("stateful", a.stateful != b.stateful),
         ("schedule", a.schedule != b.schedule),

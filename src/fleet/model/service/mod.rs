@@ -33,6 +33,7 @@ pub mod store_prefixes;
 pub mod submit;
 pub mod template;
 pub mod unit_usage;
+pub mod unsafe_defaults;
 mod upkeep;
 pub mod volumes;
 

@@ -25,9 +25,30 @@ pub struct Network {
     /// For a stateful service, the names that resolve to a single replica when `-SLOT` is appended.
     #[serde(rename = "replicaNames", skip_serializing_if = "BTreeSet::is_empty")]
     pub replica_names: BTreeSet<String>,
+    /// The protected destinations that its replicas may connect to. A service that version 0.2 has deployed has no
+    /// list, and keeps all of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<BTreeSet<Access>>,
+}
+
+/// A destination that a replica reaches only if its service asks for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Access {
+    /// The store's client ports.
+    Store,
+    /// The machines' other TCP ports for the cluster itself, such as that of the machine API.
+    Cluster,
+    /// 169.254.0.0/16, where clouds serve their metadata.
+    LinkLocal,
 }
 
 impl Network {
+    /// Whether its replicas may connect to a protected destination.
+    pub fn allows(&self, destination: Access) -> bool {
+        self.access.as_ref().is_none_or(|all| all.contains(&destination))
+    }
+
     /// See [`Route::has_policy`].
     pub fn has_policies(&self) -> bool {
         self.routes.iter().any(Route::has_policy)

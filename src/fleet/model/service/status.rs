@@ -9,6 +9,7 @@ use super::name::Name;
 use super::network::PublishedPort;
 use super::observation::{Health, Observation};
 use super::records::{Cause, Failure, Phase, Replica, ServiceRecord, Version, Waiting, unit_name};
+use super::unsafe_defaults::{self, UnsafeDefault};
 use super::{certificates, stateful, template, volumes};
 use super::{
     container::RestartCondition,
@@ -52,6 +53,9 @@ pub struct ServiceStatus {
     /// The fate of the image's volumes that its file does not mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The unsafe defaults that it keeps until its next deployment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsafe_defaults: Vec<UnsafeDefault>,
     /// The services that it depends on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<Name>,
@@ -263,6 +267,7 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         failure: record.failure.clone(),
         replicas,
         notes: volumes::image::notes(catalog.target(name)?, &record.stack, name),
+        unsafe_defaults: unsafe_defaults::of(spec),
         history: catalog.versions_of(name).map(version).collect(),
         dependencies: spec.depends_on.keys().cloned().collect(),
         stopped: record.stopped.is_some(),

@@ -2,6 +2,7 @@
 
 use std::{fs::File, net::TcpListener, thread};
 
+use proa_test_support::namespaces::run;
 use serde_json::json;
 
 use super::{Replica, SILENCE, Site, TIMEOUT, connects, inside, listen, namespace_of};
@@ -9,14 +10,15 @@ use crate::service_network::service_address;
 
 /// The rows of the manual's table, and the groups of destinations that each reaches.
 #[rustfmt::skip]
-const ROWS: [(&str, &str); 6] = [
-    ("A replica",                                        "service public private cluster bridge lan internet"),
+const ROWS: [(&str, &str); 7] = [
+    ("A replica",                                        "service public private listed bridge lan internet"),
+    ("A replica with `x-proa.access`",                   "service public private cluster listed store bridge lan internet link-local"),
     ("A replica whose networks are all `internal`",      "service"),
-    ("A container of a plain unit",                      "public private cluster bridge lan internet plain"),
-    ("An outside host on the machines' private network", "public private cluster lan"),
-    ("Any other outside host",                           "public internet"),
+    ("A container of a plain unit",                      "public private cluster listed store bridge lan internet link-local plain"),
+    ("An outside host on the machines' private network", "public private cluster listed lan"),
+    ("Any other outside host",                           "public internet link-local"),
     ("A process on a machine, or a container with host networking",
-                                                         "service other public private cluster bridge lan internet plain"),
+                                                         "service other public private cluster listed store bridge lan internet link-local plain"),
 ];
 
 pub fn check(site: &Site) {
@@ -26,14 +28,22 @@ pub fn check(site: &Site) {
     assert_eq!(sources.skip(1).collect::<Vec<_>>(), ROWS.map(|(source, _)| source));
 
     let (one, web) = (&site.cluster.machines[0], &site.web);
-    let replica = |unit, network: &str, is_internal: bool| {
-        Replica::start(one, unit, &json!({ "networks": { network: { "internal": is_internal } } }))
+    let replica = |unit, network: &str, is_internal: bool, access: &[&str]| {
+        Replica::start(
+            one,
+            unit,
+            &json!({ "networks": { network: { "internal": is_internal } }, "access": access }),
+        )
     };
-    let [app, db, blog] = [
-        replica("shop-app@1", "front", false),
-        replica("shop-db@1", "back", true),
-        replica("blog-db@1", "blog", false),
+    let all = ["store", "cluster", "link-local"];
+    let [app, tool, db, blog] = [
+        replica("shop-app@1", "front", false, &[]),
+        replica("shop-tool@1", "front", false, &all),
+        replica("shop-db@1", "back", true, &all),
+        replica("blog-db@1", "blog", false, &[]),
     ];
+    inside(&site.neighbour, || run("ip addr add 169.254.0.254/32 dev public"));
+    one.ask("ip route add 169.254.0.254 via 192.0.2.254");
     one.ask(
         "set -e; docker network create --subnet 172.30.0.0/24 --interface-name apps apps
          docker run -d --name plain -p 8090:80 -p 10.99.0.1:8091:80 busybox httpd -f -h /www
@@ -67,13 +77,16 @@ pub fn check(site: &Site) {
         ("cluster",  "192.0.2.1:2387".into()),
         ("cluster",  "192.0.2.1:2379".into()),
         ("cluster",  "192.0.2.1:4001".into()),
-        ("cluster",  "192.0.2.1:2381".into()),
-        ("cluster",  "192.0.2.1:9002".into()),
-        ("cluster",  "192.0.2.1:8082".into()),
-        ("bridge",   "172.17.42.1:2379".into()),
+        ("cluster",  "10.99.0.2:2387".into()),
+        ("cluster",  "10.99.0.2:2379".into()),
+        ("listed",   "192.0.2.1:2381".into()),
+        ("listed",   "192.0.2.1:9002".into()),
+        ("listed",   "192.0.2.1:8082".into()),
+        ("store",    "172.17.42.1:2379".into()),
         ("bridge",   "172.17.42.1:9000".into()),
         ("lan",      "10.99.0.254:9000".into()),
         ("internet", "192.0.2.254:9000".into()),
+        ("link-local", "169.254.0.254:9000".into()),
         ("plain",    container("plain")),
         ("plain",    container("named")),
     ];
@@ -81,12 +94,13 @@ pub fn check(site: &Site) {
     let (lan, machine) = (File::open("/proc/thread-self/ns/net").unwrap(), namespace_of(one, "1"));
     let sources = [
         (0, &app.namespace),
-        (1, &db.namespace),
-        (2, &plain),
-        (2, &named),
-        (3, &lan),
-        (4, &site.neighbour),
-        (5, &machine),
+        (1, &tool.namespace),
+        (2, &db.namespace),
+        (3, &plain),
+        (3, &named),
+        (4, &lan),
+        (5, &site.neighbour),
+        (6, &machine),
     ];
     assert_eq!(mismatches(&sources, &destinations), [""; 0]);
     one.ask(&format!("docker run --rm --network host busybox wget -qO- {}", service_address(one, "blog-db")));
