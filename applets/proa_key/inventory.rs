@@ -122,7 +122,7 @@ fn rows(
         Row { name: record.name.clone(), record: Some(record), is_seen, state }
     };
     let mut rows: Vec<Row> = records.map(row).collect();
-    for name in revoked.0.keys() {
+    for name in revoked.0.keys().filter(|name| !name.starts_with(proa_key::RETIRED_MACHINE)) {
         if !rows.iter().any(|row| row.name == *name) {
             rows.push(Row { name: name.clone(), record: None, is_seen: false, state: "revoked" });
         }

@@ -1,6 +1,7 @@
 //! `proactl reboot`, `poweroff` and `retire`.
 
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::power;
@@ -46,6 +47,12 @@ pub struct Retire {
     /// volume on the machine whose data may be destroyed
     #[argh(option, arg_name = "volume")]
     discard: Vec<String>,
+    /// new file for the cluster key that replaces the one on an unreachable machine (default: key-without-ID.txt)
+    #[argh(option, arg_name = "file")]
+    key_file: Option<PathBuf>,
+    /// do not rotate the cluster key if the machine is unreachable
+    #[argh(switch)]
+    keep_key: bool,
     /// skip the drain
     #[argh(switch)]
     force: bool,
@@ -75,11 +82,14 @@ impl Poweroff {
 impl Retire {
     pub async fn run(self, target: &Target) -> Result {
         let (cluster, machines) = target.machines(Scope::One).await?;
+        let key_file =
+            self.key_file.unwrap_or_else(|| format!("key-without-{:.8}.txt", machines[0].id).into());
         power::retire(
             &cluster,
             &machines[0],
             shutdown(self.force),
             &self.discard,
+            (!self.keep_key).then_some(&*key_file),
             consent(self.dry_run, self.yes),
         )
         .await

@@ -100,6 +100,16 @@ impl Authority {
         self.issue(params, name, Role::Machine, name.as_bytes())
     }
 
+    /// A machine's client certificate. The organizational unit is its machine ID, by which a retired one is refused.
+    pub fn machine_client(&self, name: &str, id: &str) -> Identity {
+        let mut params = lasting();
+        if !id.is_empty() {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, id);
+        }
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.issue(params, name, Role::Machine, format!("{name}\0{id}").as_bytes())
+    }
+
     /// What a machine shows for its programs, which reach the store at this address of it. The
     /// organizational unit is the stack of a replica.
     pub fn program(&self, address: &str, stack: Option<&str>) -> Identity {

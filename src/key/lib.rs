@@ -24,7 +24,7 @@ pub use credentials::{MAX_CREDENTIAL_BYTES, role_in};
 pub use disk::{UnlockKey, fingerprint, seal_recovery_key};
 pub use file::{BadFile, Keys};
 pub use inventory::{BadName, IDENTITIES_PREFIX, IdentityRecord, Sighting, check_name, revocation_warning};
-pub use out::{OUT_PREFIX, ShutOut};
+pub use out::{OUT_PREFIX, RETIRED_MACHINE, ShutOut};
 pub use role::{BadRole, Role};
 pub use seal::TAG_BYTES;
 pub use secret::{BadKey, ClusterKey};

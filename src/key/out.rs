@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 /// Where the store has them: the name follows, and the value is a time.
 pub const OUT_PREFIX: &str = "/proa/shut-out/";
 
+/// The start of the name under which a retired machine is in the list. Its machine ID follows.
+pub const RETIRED_MACHINE: &str = "machine:";
+
 /// Who was shut out, and when: no file counts that was made for him until then.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShutOut(pub BTreeMap<String, u64>);

@@ -1,14 +1,16 @@
 //! Rebooting, powering off and retiring machines.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use proa_admin_model::{quorum::Members, retirement, routes};
 use proa_fleet_model::cordon::Cordon;
-use proa_machine_api::status::{Status, reachable};
+use proa_machine_api::status::{Status, reachable, unreachable};
 use proa_machine_api::{About, Code, Result, inventory::Machine, task::Task};
 use proa_machine_client::{Cluster, Consent, SETTLE_TIMEOUT, observe, retry, say};
 use proa_volume_model::inventory::Volume;
 use serde_json::json;
+
+use crate::rotation;
 
 /// Servers can take ten minutes to boot, after a drain of ten minutes.
 pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -197,7 +199,8 @@ async fn losses(cluster: &Cluster, machine: &Machine, discarded: &[String]) -> R
     Ok(plan)
 }
 
-/// Removes a machine from the cluster, and erases its disk if it is reachable.
+/// Removes a machine from the cluster, and erases its disk. If it is unreachable, it counts as stolen, and the cluster
+/// key is replaced with one that is saved in `new_key`, if that is given.
 ///
 /// # Errors
 /// It has volumes that are not in `discarded`, or the store refuses to remove it.
@@ -206,6 +209,7 @@ pub async fn retire(
     machine: &Machine,
     shutdown: Shutdown,
     discarded: &[String],
+    new_key: Option<&Path>,
     consent: Consent,
 ) -> Result {
     let reports = observe::all(cluster).await?;
@@ -231,9 +235,27 @@ pub async fn retire(
     }
     let mut plan = if own.is_empty() { Vec::new() } else { losses(cluster, machine, discarded).await? };
     plan.push(match own.is_empty() {
-        true => format!("Remove {name} from the cluster. It is unreachable, so its disk is NOT erased: rotate the key unless it is destroyed."),
+        true => format!("Remove {name} from the cluster, and refuse it from now on. It is unreachable, so its disk is NOT erased, and keeps the cluster key."),
         false => format!("Remove {name} ({}) from the cluster, ERASE ITS DISK and power it off.", machine.address),
     });
+    let new_key =
+        new_key.filter(|_| own.is_empty() && others.iter().any(|(_, status)| !status.keys.is_empty()));
+    if let Some(path) = new_key {
+        if path.try_exists()? {
+            return Err(format!(
+                "{} exists; pass --key-file with a new file for the next cluster key",
+                path.display()
+            )
+            .into());
+        }
+        plan.push(format!(
+            "Rotate the cluster key, and save it as {}. All identities except yours stop working. If the disk is destroyed, pass --keep-key.",
+            path.display()
+        ));
+        plan.extend(
+            unreachable(&reports).filter(|it| it.id != machine.id).map(|it| rotation::plan_lockout(it, path)),
+        );
+    }
     if !consent.approves(&cluster.context, &plan)? {
         return Ok(());
     }
@@ -269,5 +291,9 @@ pub async fn retire(
         }
     }
     say(format!("{name}: removed from the cluster"));
-    Ok(())
+    let Some(path) = new_key else { return Ok(()) };
+    rotation::rotate(cluster, path, Consent::Given).await.about(format!(
+        "the key on its disk works until `proactl key rotate --key-file {}` succeeds",
+        path.display()
+    ))
 }

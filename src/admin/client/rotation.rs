@@ -7,7 +7,7 @@ use proa_admin_model::{rotation, routes};
 use proa_backup_client::snapshots;
 use proa_key::ClusterKey;
 use proa_machine_api::status::{reachable, unreachable};
-use proa_machine_api::{Result, context::Context, inventory::Machine};
+use proa_machine_api::{Code, Result, context::Context, inventory::Machine};
 use proa_machine_client::{Cluster, Consent, observe, say};
 use proa_transport::tls::{STALE_FOR, read_keys};
 
@@ -47,9 +47,7 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
             .map(|it| format!("Reissue your identity in {}, and keep the old one next to it.", it.display())),
     );
     plan.extend(proa_backup_client::commands::plan_new_key(cluster).await?);
-    plan.extend(unreachable(&reports).map(|it| {
-        format!("{} is unreachable and will be locked out. When it is back, run: proactl key readmit --key-file {} {}", it.name, path.display(), it.address)
-    }));
+    plan.extend(unreachable(&reports).map(|it| plan_lockout(it, path)));
     if unreachable(&reports).next().is_some() && reachable(&reports).any(|(_, it)| it.encryption.is_encrypted)
     {
         plan.push("Keep the old key file until then: the encrypted disk of such a machine does not accept the new key.".into());
@@ -60,6 +58,16 @@ pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result 
         say(format!("Keep {} safe: new machines, new identities and restores need it.", path.display()));
     }
     Ok(())
+}
+
+/// The line of a plan about a machine that misses the rotation to the key in `path`.
+pub(crate) fn plan_lockout(machine: &Machine, path: &Path) -> String {
+    format!(
+        "{} is unreachable and will be locked out. When it is back, run: proactl key readmit --key-file {} {}",
+        machine.name,
+        path.display(),
+        machine.address
+    )
 }
 
 pub(crate) async fn run(cluster: &Cluster, machines: &[Machine], key: &ClusterKey) -> Result {
@@ -108,7 +116,7 @@ async fn step(cluster: &Cluster, machines: &[Machine], step: Step, key: &Cluster
     Ok(())
 }
 
-/// Gives the current key to a machine that missed a rotation.
+/// Gives the current key to a machine that missed a rotation, and admits it again if it was retired.
 ///
 /// # Errors
 /// The key is not the cluster's, or the machine does not accept the old identity.
@@ -123,8 +131,12 @@ pub async fn readmit(
     if cluster.any().status().await?.keys.first() != Some(&key.cluster()) {
         return Err(format!("{} does not contain the cluster's current key", path.display()).into());
     }
-    if uses_only(cluster, &endpoint, &key).await {
+    if let Some(machine) = connect_if_current(cluster, &endpoint, &key).await {
         say("The machine already has the current key.");
+        if consent != Consent::DryRun {
+            undo_retirement(cluster, &machine).await?;
+            say("If it was retired, it can rejoin now.");
+        }
         return Ok(());
     }
     let old =
@@ -141,10 +153,11 @@ pub async fn readmit(
         machine.first_id().map_or("", String::as_str)
     );
     if consent.approves(&cluster.context, &[plan])? {
+        undo_retirement(cluster, &machine).await?;
         let request = Request { step: Step::Finish, key: Some(key.reveal()) };
         // The change closes the old identity's connection, which can happen before the response.
         if let Err(error) = machine.any().call(routes::KEY, "", &request).await
-            && !uses_only(cluster, &endpoint, &key).await
+            && connect_if_current(cluster, &endpoint, &key).await.is_none()
         {
             return Err(error);
         }
@@ -153,9 +166,19 @@ pub async fn readmit(
     Ok(())
 }
 
-/// Whether the machine at `endpoint` accepts the caller's current identity, and has no other key than `key`.
-async fn uses_only(cluster: &Cluster, endpoint: &str, key: &ClusterKey) -> bool {
+async fn undo_retirement(cluster: &Cluster, machine: &Cluster) -> Result {
+    let id = machine.first_id().ok_or("the machine has not told its ID")?;
+    match cluster.any().call(routes::READMIT, id, &()).await {
+        // Version 0.2 refuses no machine.
+        Err(error) if error.code == Code::UnknownRoute => Ok(()),
+        result => result,
+    }
+}
+
+/// The machine at `endpoint`, if it accepts the caller's current identity and has no other key than `key`.
+async fn connect_if_current(cluster: &Cluster, endpoint: &str, key: &ClusterKey) -> Option<Cluster> {
     let context = Context { endpoints: vec![endpoint.to_owned()], ..cluster.context.clone() };
-    let Ok(machine) = Cluster::connect(context).await else { return false };
-    machine.any().status().await.is_ok_and(|status| status.keys == [key.cluster()])
+    let machine = Cluster::connect(context).await.ok()?;
+    let keys = machine.any().status().await.ok()?.keys;
+    (keys == [key.cluster()]).then_some(machine)
 }

@@ -1,10 +1,12 @@
 //! Removal of a machine from the cluster.
 
+use proa_base::{ids::MachineId, utc::now_unix_s};
 use proa_boot::{config_trial::write_file, wipe};
 use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, MemberListRequest, MemberRemoveRequest, RangeRequest};
-use proa_etcd_client::{Client, prefix_range};
+use proa_etcd_client::{Client, prefix_range, txn};
 use proa_fleet_model::txn::{Op, Txn};
 use proa_fleet_model::{registry::Key, service::records::CatalogKey};
+use proa_key::{OUT_PREFIX, RETIRED_MACHINE};
 use proa_machine_api::{About, Code, Error, Result, inventory::PREFIX, status::NEEDS_REBOOT};
 use proa_machine_host::system::{blocking, machine_id, output, reboot};
 use proa_network_model::records;
@@ -26,14 +28,29 @@ pub async fn remove_member(daemon: &Daemon, id: &str) -> Result {
     Ok(())
 }
 
-/// Deletes a machine's records. Its fleet registration stays until its lease expires, because the lease is
-/// what keeps a partitioned machine's units from running twice.
+fn revocation_key(id: MachineId) -> String {
+    format!("{OUT_PREFIX}{RETIRED_MACHINE}{id}")
+}
+
+/// Lets a retired machine connect again.
+pub async fn readmit(daemon: &Daemon, id: &str) -> Result {
+    let key = revocation_key(id.parse().about("invalid machine ID")?);
+    daemon.client()?.commit(Vec::new(), vec![txn::delete(key)]).await?;
+    Ok(())
+}
+
+/// Refuses a machine from now on, and deletes its records. Its fleet registration stays until its lease expires,
+/// because the lease is what keeps a partitioned machine's units from running twice.
 pub async fn forget(daemon: &Daemon, id: &str) -> Result {
     let id = id.parse().about("invalid machine ID")?;
     let registry = &daemon.fleet()?.registry;
     if registry.get(&Key::Machine(id)).await?.is_some() {
         return Err(Error::new(Code::Conflict, "the machine is still registered with fleet; power it off"));
     }
+    daemon
+        .client()?
+        .commit(Vec::new(), vec![txn::put(revocation_key(id), now_unix_s().to_string(), 0)])
+        .await?;
     let ops = [Key::Cordon(id), Key::Metadata(id), CatalogKey::Disk(id).into()]
         .map(|key| Op::Delete { key: key.to_string() })
         .into();

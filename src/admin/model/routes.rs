@@ -33,6 +33,7 @@ proa_machine_api::routes! {
     SHARE_ALERTS   "POST"   "/v1/alerts/ledger"   Operator "share alerts"           Json<alerts::Ledger>    => Json<alerts::State>,
     REMOVE_MEMBER  "DELETE" "/v1/members/"        Operator "remove member"          ()                      => Json<()>,
     FORGET         "DELETE" "/v1/machines/"       Operator "remove machine"         ()                      => Json<()>,
+    READMIT        "DELETE" "/v1/retired/"        Operator "readmit machine"        ()                      => Json<()>,
     WIPE           "POST"   "/v1/wipe/"           Operator "wipe machine"           ()                      => Json<()>,
     VERIFY_RELEASE "POST"   "/v1/releases/verify" Operator "verify release"         Json<String>            => Json<()>,
     SYNC_PACKAGES  "POST"   "/v1/packages/sync"   Operator "replicate packages"     ()                      => Json<()>,

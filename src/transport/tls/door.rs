@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proa_base::net;
-use proa_key::{IdentityRecord, MACHINE_HOST, Role, ShutOut, made_unix_s};
+use proa_key::{IdentityRecord, MACHINE_HOST, RETIRED_MACHINE, Role, ShutOut, made_unix_s};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
@@ -59,6 +59,8 @@ pub struct Guest {
     pub name: Option<String>,
     /// The stack of a replica whose connection another machine relays.
     pub stack: Option<String>,
+    /// The name that a machine has in the revocation list once it is retired.
+    retired_name: Option<String>,
     why: Why,
     door: Door,
 }
@@ -111,13 +113,20 @@ impl Guest {
             Why::Here => true,
             Why::Open => open.takes_open,
             Why::Shown { issuer, made_unix_s, until_unix_s } => {
-                let name = self.name.as_deref().unwrap_or_default();
-                let is_machine = matches!(self.role, Role::Machine | Role::Program);
                 let now = UnixTime::now().as_secs();
+                let is_out = |name: &str, made_unix_s| {
+                    open.out.has(name, made_unix_s, now) || is_revoked(name, made_unix_s, now)
+                };
                 open.issuers.contains(issuer)
                     && i64::try_from(now).is_ok_and(|now| now <= *until_unix_s)
-                    && (is_machine
-                        || !(open.out.has(name, *made_unix_s, now) || is_revoked(name, *made_unix_s, now)))
+                    && !match self.role {
+                        Role::Machine | Role::Program => {
+                            self.retired_name.as_deref().is_some_and(|it| is_out(it, 0))
+                        }
+                        Role::Operator | Role::Viewer | Role::App => {
+                            is_out(self.name.as_deref().unwrap_or_default(), *made_unix_s)
+                        }
+                    }
             }
         }
     }
@@ -160,8 +169,16 @@ impl Door {
             let guest = guest.ok_or_else(|| refused("the client certificate has no role"))?;
             if !guest.may_stay() {
                 let name = guest.name.unwrap_or_default();
-                let text = format!("the client certificate of {} was revoked", name.escape_debug());
-                let advice = "an operator can create a new identity file with `proa-key issue`";
+                let (text, advice) = match guest.retired_name {
+                    Some(_) => (
+                        format!("the machine {} was retired", name.escape_debug()),
+                        "install it again, or run `proactl key readmit`",
+                    ),
+                    None => (
+                        format!("the client certificate of {} was revoked", name.escape_debug()),
+                        "an operator can create a new identity file with `proa-key issue`",
+                    ),
+                };
                 reject(&mut stream, Reason::Forbidden, &format!("{text}; {advice}")).await;
                 return Err(refused(&text));
             }
@@ -175,7 +192,10 @@ impl Door {
             Socket::Tcp(_) if stream.is_from_here() => (Role::Program, Why::Here),
             Socket::Tcp(_) => return Err(require_tls(&mut stream).await),
         };
-        Ok((Stream::Plain(stream), Guest { role, name: None, stack: None, why, door: self.clone() }))
+        Ok((
+            Stream::Plain(stream),
+            Guest { role, name: None, stack: None, retired_name: None, why, door: self.clone() },
+        ))
     }
 
     fn guest(&self, certificate: &CertificateDer<'_>) -> Option<Guest> {
@@ -184,7 +204,9 @@ impl Door {
         let (issuer, until_unix_s) = (shown.issuer.to_vec(), shown.not_after_s);
         let why = Why::Shown { issuer, made_unix_s: made_unix_s(shown.serial), until_unix_s };
         let stack = shown.organizational_unit().filter(|_| role == Role::Program);
-        Some(Guest { role, name: common_name(certificate), stack, why, door: self.clone() })
+        let id = shown.organizational_unit().filter(|_| role == Role::Machine);
+        let retired_name = id.map(|id| format!("{RETIRED_MACHINE}{id}"));
+        Some(Guest { role, name: common_name(certificate), stack, retired_name, why, door: self.clone() })
     }
 }
 

@@ -49,7 +49,8 @@ impl Known {
         if let Some((_, identity)) = shown.as_ref().filter(|(known, _)| known == name) {
             return Ok(Arc::clone(identity));
         }
-        let identity = shown_always(&self.authority.machine(name, &[]))?;
+        let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+        let identity = shown_always(&self.authority.machine_client(name, id.trim()))?;
         *shown = Some((name.to_owned(), Arc::clone(&identity)));
         Ok(identity)
     }

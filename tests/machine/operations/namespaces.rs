@@ -64,11 +64,23 @@ fn everyday_tasks_need_no_console() {
     for command in ["poweroff", "retire", "config set etcd.election-timeout=2000"] {
         operator.expect_error(&format!("proactl {command} -m $M3 --yes"), "lose its quorum");
     }
-    operator.expect("proactl retire -m $M1 --yes", "NOT erased");
-    operator.expect(
-        "echo members=$(etcdctl member list | wc -l) machines=$(proactl status | grep -c ^proa-)",
-        "members=2 machines=2",
-    );
+    let counts = "echo members=$(etcdctl member list | wc -l) machines=$(proactl status | grep -c ^proa-)";
+    operator.expect("proactl retire -m $M1 --yes --keep-key", "NOT erased");
+    operator.expect(counts, "members=2 machines=2");
+
+    site.machines[0].boot(&site.place.network);
+    site.machines[0]
+        .wait_for("etcdctl --endpoints https://10.99.0.2:2379 put /proa/a b 2>&1 | grep 'was retired'");
+    operator.expect(counts, "members=2 machines=2");
+    operator
+        .wait_for("proactl key readmit --endpoints 10.99.0.2 --key-file key.txt 10.99.0.1", &["already has"]);
+    operator.wait_until_healthy(3);
+
+    site.machines[0].power_cut();
+    operator.wait_for("proactl retire -m $M1 --dry-run", &["Rotate the cluster key"]);
+    operator.expect("git init -q; proactl retire -m $M1 --yes", "all machines refuse the old key");
+    operator.run("git check-ignore key-without-00000001.txt");
+    operator.expect(counts, "machines=2");
 }
 
 #[test]
