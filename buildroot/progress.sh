@@ -92,7 +92,7 @@ run() {
     log=$(mktemp)
     was_there=$(compgen -G "${results[$part]}" || true)
     # Programs go on where they were cut off.
-    [ "$part" = RocksDB ] || [ ! -d "$(dirname "${results[$part]}")/deps" ] || was_there=yes
+    [ "$part" = RocksDB ] || [ ! -d "$(dirname "${results[$part]}")/build" ] || was_there=yes
     report "$part" &
     reporter=$!
     trap 'kill $reporter; rm -f "$log"' EXIT

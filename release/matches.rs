@@ -178,7 +178,9 @@ impl<'a> Old<'a> {
 /// How many leading bytes `a` and `b` have in common.
 fn common(a: &[u8], b: &[u8]) -> usize {
     const WIDE: usize = 16;
-    let whole = a.chunks_exact(WIDE).zip(b.chunks_exact(WIDE)).take_while(|(a, b)| a == b).count() * WIDE;
+    let whole =
+        a.as_chunks::<WIDE>().0.iter().zip(b.as_chunks::<WIDE>().0).take_while(|(a, b)| a == b).count()
+            * WIDE;
     whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 

@@ -51,13 +51,13 @@ pub fn spans(new: &[u8], old: &[u8]) -> Vec<Span> {
 /// Where each block comes from. Of several equal blocks of the old image it is the
 /// one that goes on with a run, then the one at the same place, then the first.
 fn origins(new: &[u8], old: &[u8]) -> Vec<Origin> {
-    let old: Vec<&[u8]> = old.chunks_exact(BLOCK_BYTES).collect();
+    let old = Vec::from_iter(old.as_chunks::<BLOCK_BYTES>().0);
     let mut places = HashMap::with_capacity(old.len());
     for (place, block) in old.iter().enumerate() {
         places.entry(*block).or_insert(place);
     }
     let mut origins: Vec<Origin> = Vec::with_capacity(new.len() / BLOCK_BYTES);
-    for (index, block) in new.chunks_exact(BLOCK_BYTES).enumerate() {
+    for (index, block) in new.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
         let next = match origins.last() {
             Some(Origin::Old(place)) => place + 1,
             _ => index,

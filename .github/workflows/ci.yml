@@ -16,7 +16,7 @@ permissions:
 
 env:
   # Pinned, because each new clippy has new warnings.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
   PREREQUISITES: ca-certificates gcc git libc6-dev make rustup
 
 defaults:
@@ -44,6 +44,9 @@ jobs:
         uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: tests/dashboard/package.json
       - uses: actions/cache@v4
         with:
           path: |

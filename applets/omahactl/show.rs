@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Lines under a header, unless that is not wanted.
 fn table(header: &[&str], rows: Vec<Vec<String>>, no_legend: bool) -> String {
     let header = header.iter().map(|word| (*word).to_owned()).collect();
-    let header = Some(header).filter(|_| !no_legend);
+    let header = (!no_legend).then_some(header);
     align(&header.into_iter().chain(rows).collect::<Vec<_>>())
 }
 

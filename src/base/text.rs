@@ -61,7 +61,7 @@ pub fn from_utf_16(bytes: &[u8]) -> String {
 }
 
 fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+    let units = bytes.as_chunks().0.iter().copied().map(unit);
     String::from_utf16_lossy(&units.collect::<Vec<_>>())
 }
 

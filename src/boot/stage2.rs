@@ -74,7 +74,7 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     drivers.during(|| prepare_root(&mut slots, record, words))?;
     let argument = provisioning::systemd_argument();
     console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
-    Ok(mounts::switch_root(argument)?)
+    mounts::switch_root(argument).map_err(Into::into)
 }
 
 fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result<(), StartError> {

@@ -32,7 +32,7 @@ impl Pair {
         let made = |turn: u8| SigningKey::from_slice(&key.derive(purpose, &[of, &[turn]].concat())).ok();
         // One of 2^32 numbers is none of the curve's.
         let signing = (0..=u8::MAX).find_map(made).expect("256 of 2^32 are not all of them");
-        let public = signing.verifying_key().to_encoded_point(false).as_bytes().to_vec();
+        let public = signing.verifying_key().to_sec1_point(false).as_bytes().to_vec();
         Self { signing, public }
     }
 

@@ -27,7 +27,7 @@ pub fn attach(
     // A unit that version 0.1 has stored lacks this flag.
     instance.container.has_readiness_check = readiness.is_some();
     let attached = client::attach(unit, &instance, hostname)?;
-    Ok((Some(attached.address).filter(|_| !instance.network.networks.is_empty()), attached.options))
+    Ok(((!instance.network.networks.is_empty()).then_some(attached.address), attached.options))
 }
 
 /// Puts the replica into rotation or takes it out, according to its status text.

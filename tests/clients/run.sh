@@ -61,8 +61,11 @@ rust_client() {
         python3 -c 'import json, sys; print(next(p["manifest_path"] for p in json.load(sys.stdin)["packages"] if p["name"] == "etcd-client"))')
     cp -r "$(dirname "$manifest")" "$1"
     chmod -R u+w "$1"
-    # The folder is renamed afterwards; what is run is found by name then.
-    (cd "$1" && cargo test --locked --no-run --test client --test namespace --target-dir target)
+    (cd "$1" && cargo test --locked --no-run --test client --test namespace --target-dir target --message-format=json) |
+        python3 -c 'import json, os, sys
+for message in map(json.loads, sys.stdin):
+    if message.get("executable"):
+        os.link(message["executable"], os.path.join(sys.argv[1], "test-" + message["target"]["name"]))' "$1"
 }
 
 key() { cat "$here/run.sh" "$@" | content_key; }
@@ -112,7 +115,7 @@ client_rust-etcd-client() {
     out=$(once "rust-$(key "$here"/rust/Cargo.*)" rust_client)
     # The user and the short life of tokens that its tests take for granted.
     local users='etcdctl role add root && etcdctl user add root:rootpwd && etcdctl user grant-role root root'
-    local tests="for test in client namespace; do \$(find '$out/target/debug/deps' -name \"\$test-*\" -executable -type f); done"
+    local tests="'$out/test-client'; '$out/test-namespace'"
     ETCD_AUTH_TOKEN_TTL=2 ETCDCTL_API=3 isolated bash -c "set -e; $(declare -f serve fail); serve; $users; $tests"
 }
 

@@ -58,7 +58,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/update/disk",              "proa-update-disk",              Kind::Io,     &["proa-update-model"]),
     ("src/update/engine",            "proa-update-engine",            Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-metrics", "proa-system", "proa-transport", "proa-update-disk", "proa-update-model"]),
     ("src/update/model",             "proa-update-model",             Kind::Pure,   &["proa-base"]),
-    ("src/update/server",            "proa-update-server",            Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-key", "proa-metrics", "proa-transport", "proa-update-model"]),
+    ("src/update/server",            "proa-update-server",            Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-key", "proa-metrics", "proa-transport", "proa-update-model"]),
     ("src/volume-operations/agent",  "proa-volume-operations-agent",  Kind::Io,     &["proa-base", "proa-fleet-model", "proa-fleet-registry", "proa-machine-api", "proa-machine-client", "proa-machine-host", "proa-volume-executor", "proa-volume-model", "proa-volume-operations-model"]),
     ("src/volume-operations/client", "proa-volume-operations-client", Kind::Io,     &["proa-base", "proa-fleet-model", "proa-machine-api", "proa-machine-client", "proa-volume-model", "proa-volume-operations-model"]),
     ("src/volume-operations/model",  "proa-volume-operations-model",  Kind::Pure,   &["proa-machine-api", "proa-volume-model"]),

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 use crate::inputs::Tree;
@@ -87,7 +88,7 @@ impl Records {
         let parts = BTreeMap::from_iter(variables.chain(inputs));
         let digest = subject.clone().with(job.name()).with(line).with(self.outside.0.clone().finalize());
         let digest = parts.into_iter().fold(digest, |digest, (name, value)| digest.with(name).with(value));
-        Record(self.directory.join(format!("{:x}", digest.0.finalize())))
+        Record(self.directory.join(HEXLOWER.encode(&digest.0.finalize())))
     }
 }
 

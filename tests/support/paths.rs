@@ -13,9 +13,9 @@ pub fn in_repository(path: &str) -> PathBuf {
     start.ancestors().find(|directory| directory.join("Cargo.lock").is_file()).unwrap().join(path)
 }
 
-/// The directory of Cargo's profile. Test binaries are in its subdirectory `deps`.
+/// The directory of Cargo's profile. Test binaries are below it, in `build/PACKAGE/HASH/out`.
 fn profile_directory() -> PathBuf {
-    env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+    env::current_exe().unwrap().ancestors().nth(5).unwrap().to_owned()
 }
 
 /// The `proa` binary that Cargo built along with this test.

@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::{fs::File, path::Path};
 
+use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use crate::etcdctl::{Context, args::Args, failure::Failure};
@@ -12,9 +13,9 @@ const HASH_BYTES: u64 = 32;
 /// Compares the file with the SHA-256 at its end.
 pub fn check(path: &Path) -> Result<(), Failure> {
     let matches = || {
-        let (file, mut hash, mut expected) = (File::open(path)?, Sha256::new(), Vec::new());
+        let (file, mut hash, mut expected) = (File::open(path)?, IoWrapper(Sha256::new()), Vec::new());
         io::copy(&mut (&file).take(file.metadata()?.len().saturating_sub(HASH_BYTES)), &mut hash)?;
-        (&file).read_to_end(&mut expected).map(|_| hash.finalize()[..] == expected)
+        (&file).read_to_end(&mut expected).map(|_| hash.0.finalize()[..] == expected)
     };
     let is_intact = matches().map_err(|error: io::Error| super::could_not("read", path, &error))?;
     is_intact.then_some(()).ok_or_else(|| Failure::error("the snapshot does not match its checksum"))

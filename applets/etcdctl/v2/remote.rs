@@ -155,7 +155,7 @@ impl Remote {
         if !found.is_empty() {
             self.endpoints = found;
         }
-        self.tls.server_name = Some(domain).filter(|_| !takes_all);
+        self.tls.server_name = (!takes_all).then_some(domain);
         Ok(())
     }
 

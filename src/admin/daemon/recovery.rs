@@ -44,7 +44,7 @@ pub async fn advance(daemon: &Daemon, request: Request) -> Result {
     let _running = RUNNING.lock().await;
     let Progress { operation, stage } = &request.goal;
     let data = PathBuf::from(daemon.etcd()?.get("data-dir"));
-    let source = Some(&operation.source).filter(|_| operation.seed == machine_id());
+    let source = (operation.seed == machine_id()).then_some(&operation.source);
     let recovery =
         Recovery { daemon, request: &request, source, archive: data.join(operation.archive()), data };
     let archives = Vec::from_iter(recovery.archive.exists().then(|| operation.archive()));

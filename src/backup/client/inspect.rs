@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 
+use digest_io::IoWrapper;
 use proa_backup_model::contents::Contents;
 use proa_etcd_api::mvccpb::KeyValue;
 use proa_etcd_store::snapshot::bolt::{BadFile, Bolt, Bytes};
@@ -33,10 +34,10 @@ impl Bytes for Database {
 pub fn inspect(path: &str) -> Result<Contents> {
     let mut file = File::open(path)?;
     let size_bytes = file.metadata()?.len().saturating_sub(CHECKSUM_BYTES);
-    let (mut digest, mut checksum) = (Sha256::new(), Vec::new());
+    let (mut digest, mut checksum) = (IoWrapper(Sha256::new()), Vec::new());
     io::copy(&mut (&file).take(size_bytes), &mut digest)?;
     file.read_to_end(&mut checksum)?;
-    if digest.finalize()[..] != checksum {
+    if digest.0.finalize()[..] != checksum {
         return Err(
             "it is damaged, truncated or not a snapshot; expected a file from etcdctl snapshot save".into()
         );

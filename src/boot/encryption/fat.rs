@@ -81,7 +81,7 @@ pub fn unused(read: impl Fn(u64, usize) -> io::Result<Vec<u8>>) -> io::Result<Ve
         _ => walk.mark(field(44, 4), usize::MAX).into_iter().map(extent).collect(),
     };
     while let Some((start, length)) = directories.pop() {
-        for entry in read(start, length)?.chunks_exact(ENTRY_BYTES) {
+        for entry in read(start, length)?.as_chunks::<ENTRY_BYTES>().0 {
             let is_temporary = entry.starts_with(b"PROA") && entry[8..11] == *b"TMP";
             if matches!(entry[0], 0 | DELETED | b'.') || entry[11] & LABEL != 0 || is_temporary {
                 continue;

@@ -116,8 +116,8 @@ impl Seal {
             Some((beacon, Some(seal))) if has_made(keys.all(), beacon, &seal) => (beacon, seal),
             Some(_) | None => return Opened::Rejected,
         };
-        let nonces = seal[..seal.len() - TAG_BYTES].chunks_exact(8);
-        let mut nonces = nonces.filter_map(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
+        let (nonces, _) = seal[..seal.len() - TAG_BYTES].as_chunks();
+        let mut nonces = nonces.iter().copied().map(u64::from_be_bytes);
         match nonces.next() {
             None => return Opened::Rejected,
             Some(nonce) if self.ours.contains(&nonce) => return Opened::Own,

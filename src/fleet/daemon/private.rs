@@ -42,7 +42,7 @@ pub async fn connect(path: &Path) -> zbus::Result<Builder<'static>> {
     let (read, write) = stream.into_split();
     let split: Split<Box<dyn ReadHalf>, Box<dyn WriteHalf>> =
         Split::new(Box::new(Reader(read)), Box::new(Writer(write)));
-    Ok(Builder::authenticated_socket(split, guid)?.p2p())
+    Ok(Builder::authenticated_socket(split, guid).p2p())
 }
 
 /// The client's side of the EXTERNAL mechanism; gives the server's id.
@@ -84,7 +84,7 @@ struct Reader(OwnedReadHalf);
 struct Writer(OwnedWriteHalf);
 
 impl ReadHalf for Reader {
-    /// Fills the whole buffer: first the fixed part of a message, then all the rest of it.
+    /// Fills the whole buffer: first the fixed part of a message, then the rest, of which the first 64 KiB have the header.
     fn recvmsg<'a, 'b, 'c>(&'a mut self, buffer: &'b mut [u8]) -> Boxed<'c, Received>
     where
         'a: 'c,

@@ -14,7 +14,7 @@ use std::{
 use futures_util::StreamExt;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::UnixStream, sync::Notify, task::JoinHandle};
-use zbus::{Connection, MatchRule, MessageStream, connection::Builder, message::Type, zvariant};
+use zbus::{Connection, MatchRule, MessageStream, connection::Builder, message::Type};
 
 use crate::private;
 
@@ -112,10 +112,10 @@ type Row = (
     String,
     String,
     String,
-    zvariant::OwnedObjectPath,
+    zbus::OwnedObjectPath,
     u32,
     String,
-    zvariant::OwnedObjectPath,
+    zbus::OwnedObjectPath,
 );
 
 /// The operations that the agent needs from systemd.
@@ -198,7 +198,7 @@ impl Systemd {
     ///
     /// # Errors
     /// [`Error::Unavailable`].
-    pub async fn service_property<T: TryFrom<zvariant::OwnedValue>>(
+    pub async fn service_property<T: TryFrom<zbus::OwnedVariant>>(
         &mut self,
         name: &str,
         property: &str,
@@ -214,8 +214,8 @@ impl Systemd {
 
     async fn call<A, B>(&mut self, method: &'static str, subject: &str, body: &B) -> Result<A, Error>
     where
-        A: DeserializeOwned + zvariant::Type,
-        B: Serialize + zvariant::DynamicType + Sync,
+        A: DeserializeOwned + zbus::Type,
+        B: Serialize + zbus::DynamicType + Sync,
     {
         self.call_object((MANAGER_PATH, MANAGER), method, subject, body).await
     }
@@ -228,8 +228,8 @@ impl Systemd {
         body: &B,
     ) -> Result<A, Error>
     where
-        A: DeserializeOwned + zvariant::Type,
-        B: Serialize + zvariant::DynamicType + Sync,
+        A: DeserializeOwned + zbus::Type,
+        B: Serialize + zbus::DynamicType + Sync,
     {
         let (bus, connection) = self.connected().await?;
         let sent = connection.call_method(destination(&bus), path, Some(interface), method, body).await;
@@ -298,12 +298,12 @@ impl ServiceManager for Systemd {
     }
 
     async fn start(&mut self, name: &str) -> Result<(), Error> {
-        let _: zvariant::OwnedObjectPath = self.call("StartUnit", name, &(name, "replace")).await?;
+        let _: zbus::OwnedObjectPath = self.call("StartUnit", name, &(name, "replace")).await?;
         Ok(())
     }
 
     async fn stop(&mut self, name: &str) -> Result<(), Error> {
-        let _: zvariant::OwnedObjectPath = self.call("StopUnit", name, &(name, "replace")).await?;
+        let _: zbus::OwnedObjectPath = self.call("StopUnit", name, &(name, "replace")).await?;
         Ok(())
     }
 
@@ -359,11 +359,11 @@ fn destination(bus: &Bus) -> Option<&'static str> {
 
 async fn connect(bus: Bus, changed: Arc<Notify>) -> zbus::Result<Live> {
     let builder = match &bus {
-        Bus::Shared(path) => Builder::unix_stream(UnixStream::connect(path).await?),
+        Bus::Shared(path) => Builder::unix_stream(UnixStream::connect(path).await?.into_std()?),
         Bus::Private(path) => private::connect(path).await?,
     };
     let connection = builder.method_timeout(CALL_TIMEOUT).build().await?;
-    let rule = MatchRule::builder().msg_type(Type::Signal).path_namespace(MANAGER_PATH)?.build();
+    let rule = MatchRule::builder().msg_type(Type::Signal).path_namespace(MANAGER_PATH).build()?;
     let mut signals = MessageStream::for_match_rule(rule, &connection, None).await?;
     let signaled = Arc::new(Mutex::new(BTreeSet::new()));
     let paths = Arc::clone(&signaled);

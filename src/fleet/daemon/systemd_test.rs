@@ -9,7 +9,7 @@ use std::{
 };
 
 use tokio::net::UnixListener;
-use zbus::{connection::Builder, fdo, interface, object_server::SignalEmitter, zvariant::OwnedObjectPath};
+use zbus::{OwnedObjectPath, connection::Builder, fdo, interface, object_server::SignalEmitter};
 
 use super::{Bus, Error, Systemd};
 use crate::systemd::ServiceManager;
@@ -105,12 +105,10 @@ async fn serve(listener: UnixListener, world: Arc<Mutex<World>>, connections: us
     disable_nss_modules();
     for _ in 0..connections {
         let (stream, _) = listener.accept().await.unwrap();
-        let connection = Builder::unix_stream(stream)
+        let connection = Builder::unix_stream(stream.into_std().unwrap())
             .server(zbus::Guid::generate())
-            .unwrap()
             .p2p()
             .serve_at("/org/freedesktop/systemd1", Manager(Arc::clone(&world)))
-            .unwrap()
             .build()
             .await
             .unwrap();

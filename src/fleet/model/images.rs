@@ -6,6 +6,7 @@
 
 use std::{fmt, str::FromStr};
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -39,7 +40,7 @@ impl Digest {
 
 impl From<Sha256> for Digest {
     fn from(hash: Sha256) -> Self {
-        Self(format!("{:x}", hash.finalize()))
+        Self(HEXLOWER.encode(&hash.finalize()))
     }
 }
 

@@ -257,7 +257,7 @@ fn table<R, C: Copy>(
     style: Style,
 ) -> String {
     let header = columns.iter().map(|(word, _)| word.to_uppercase()).collect();
-    let header = Some(header).filter(|_| !style.has_no_legend);
+    let header = (!style.has_no_legend).then_some(header);
     let body = rows.iter().map(|row| columns.iter().map(|(_, column)| cell(row, *column)).collect());
     align(&header.into_iter().chain(body).collect::<Vec<Vec<String>>>())
 }

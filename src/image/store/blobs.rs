@@ -17,6 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use digest_io::IoWrapper;
 use proa_fleet_model::images::{Chain, Digest, MAX_DOCUMENT_BYTES};
 use proa_fleet_model::runtime::image::document_path;
 use proa_podman_executor::{STORAGE, podman};
@@ -164,8 +165,8 @@ pub fn keep_documents(chain: &Chain) -> Result<(), Error> {
 /// The file system's.
 pub fn remove_if_damaged(digest: &Digest) -> Result<(), Error> {
     let Ok(mut file) = File::open(path(digest)) else { return Ok(()) };
-    let mut hash = Sha256::new();
-    if io::copy(&mut file, &mut hash).is_ok() && Digest::from(hash) == *digest {
+    let mut hash = IoWrapper(Sha256::new());
+    if io::copy(&mut file, &mut hash).is_ok() && Digest::from(hash.0) == *digest {
         return Ok(());
     }
     eprintln!("warning: deleting the damaged blob {digest}");

@@ -12,6 +12,8 @@ use hyper::body::{Bytes, Incoming};
 use proa_base::url::{self, Address, Url};
 use proa_machine_api::Code;
 
+use data_encoding::HEXLOWER;
+use digest_io::IoWrapper;
 pub use proa_transport::http::{Body, chunks, content, full, relay, streamed};
 use proa_transport::tls::ClientTls;
 use proa_transport::web::{Line, Proxies};
@@ -152,7 +154,7 @@ pub async fn save(mut body: Incoming, path: &Path, mode: u32) -> Result<String> 
         file.sync_all().await?;
         tokio::fs::rename(&temporary.0, &path).await?;
         tokio::fs::File::open(path.parent().unwrap_or(&path)).await?.sync_all().await?;
-        Ok(format!("{:x}", digest.finalize()))
+        Ok(HEXLOWER.encode(&digest.finalize()))
     };
     write.await.about(format!("cannot write {}", path.display()))
 }
@@ -162,7 +164,7 @@ pub async fn save(mut body: Incoming, path: &Path, mode: u32) -> Result<String> 
 /// # Errors
 /// It cannot be read.
 pub fn digest(path: &Path) -> Result<String> {
-    let mut digest = Sha256::new();
+    let mut digest = IoWrapper(Sha256::new());
     std::fs::File::open(path).and_then(|mut file| io::copy(&mut file, &mut digest)).about(path.display())?;
-    Ok(format!("{:x}", digest.finalize()))
+    Ok(HEXLOWER.encode(&digest.0.finalize()))
 }

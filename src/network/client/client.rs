@@ -53,7 +53,7 @@ pub struct Attached {
 /// # Errors
 /// If netd is unavailable for a minute or refuses the replica, or the kernel refuses the namespace.
 pub fn attach(unit: &str, instance: &Instance, hostname: Option<String>) -> Result<Attached, Error> {
-    let slot = Some(instance.slot).filter(|_| !instance.network.replica_names.is_empty());
+    let slot = (!instance.network.replica_names.is_empty()).then_some(instance.slot);
     attach_as(
         unit,
         instance.service.clone(),

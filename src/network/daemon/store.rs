@@ -71,11 +71,13 @@ impl Store {
 
 impl Task {
     async fn run(mut self) {
-        for attempt in 0_u64.. {
+        let mut is_first = true;
+        loop {
             let Err(error) = self.follow().await;
-            if self.cluster.send_replace(None).is_some() || attempt == 0 {
+            if self.cluster.send_replace(None).is_some() || is_first {
                 tracing::warn!("cannot synchronize with the store; keeping the current routes: {error}");
             }
+            is_first = false;
             sleep(RETRY_INTERVAL).await;
         }
     }

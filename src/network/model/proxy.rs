@@ -11,6 +11,7 @@ use std::{
     net::{Ipv4Addr, SocketAddrV4},
 };
 
+use data_encoding::HEXLOWER;
 use proa_fleet_model::service::route_policy::{AllCredentials, Cidr};
 use proa_fleet_model::service::{name::Name, records::SecretId, route::Route};
 use sha1::{Digest, Sha1};
@@ -79,7 +80,7 @@ struct Claim<'a> {
 }
 
 fn hash(text: &str) -> String {
-    format!("{:.16x}", Sha1::digest(text))
+    HEXLOWER.encode(&Sha1::digest(text)[..8])
 }
 
 /// The records with a route's credentials. During a deployment, that of most replicas in rotation comes first.
@@ -229,7 +230,7 @@ impl Routes {
     /// Returns the first fields of the route's entry.
     fn add_backends(&mut self, address: Ipv4Addr, claim: &Claim, gateway: Ipv4Addr) -> String {
         let (route, mut replicas) = (claim.route, claim.replicas.clone());
-        let (pool, count) = (format!("{:.8x}", Sha1::digest(format!("{replicas:?}"))), replicas.len());
+        let (pool, count) = (HEXLOWER.encode(&Sha1::digest(format!("{replicas:?}"))[..4]), replicas.len());
         // A unit's port may be podman's DNAT rule, and one machine translates a connection only once.
         let local = replicas.iter().copied().find(|replica| *replica.ip() == gateway);
         replicas.retain(|replica| *replica.ip() != gateway);

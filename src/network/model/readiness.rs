@@ -80,8 +80,7 @@ impl Receiver {
             return false;
         }
         self.silent_rounds.remove(&sender);
-        let ready: Announcement =
-            message.chunks_exact(4).flat_map(<[u8; 4]>::try_from).map(ReplicaId).collect();
+        let ready: Announcement = message.as_chunks().0.iter().copied().map(ReplicaId).collect();
         state.announcements.insert(sender, ready.clone()) != Some(ready)
     }
 

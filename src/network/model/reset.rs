@@ -23,7 +23,7 @@ pub fn challenge(flow: &Flow) -> Vec<u8> {
 
 /// The Internet checksum of an even number of bytes. Source: RFC 1071.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    let words = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
     !words.fold(0, |sum: u16, word| {
         let (sum, has_carry) = sum.overflowing_add(word);
         sum + u16::from(has_carry)

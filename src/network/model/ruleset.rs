@@ -14,6 +14,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use data_encoding::HEXLOWER;
 use proa_fleet_model::service::network::{Access, Protocol};
 use sha1::{Digest, Sha1};
 
@@ -217,7 +218,7 @@ fn networks(table: &mut Table, state: &State) {
             members.entry(name).and_modify(|members| members.extend(address));
         }
     }
-    let set = |name: &String| format!("network-{:x}", Sha1::digest(name));
+    let set = |name: &String| format!("network-{}", HEXLOWER.encode(&Sha1::digest(name)));
     for (name, members) in members {
         table.set(&set(name), "ipv4_addr", members);
     }

@@ -15,6 +15,7 @@ use super::{TlsError, certificates, private_key};
 
 /// ring's, and P-521.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    #[expect(deprecated, reason = "the provider with post-quantum key exchange needs AWS-LC beside ring")]
     let usual = ring::default_provider();
     let signature_verification_algorithms = with_p521(usual.signature_verification_algorithms);
     Arc::new(CryptoProvider { signature_verification_algorithms, ..usual })

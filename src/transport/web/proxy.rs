@@ -133,10 +133,10 @@ fn intercept(
 ) -> Result<Option<Intercept>, BadProxy> {
     let Some((name, proxy)) = given else { return Ok(None) };
     let bad = BadProxy { name };
-    let all = Matcher::builder().all(proxy.as_str()).build();
+    let all = Matcher::builder().all(proxy.as_str()).build_lossy();
     let is_spoken = |found: &Intercept| matches!(found.uri().scheme_str(), Some("http" | "https"));
     all.intercept(uri).filter(is_spoken).ok_or(bad)?;
-    Ok(Matcher::builder().all(proxy.as_str()).no(no).build().intercept(uri))
+    Ok(Matcher::builder().all(proxy.as_str()).no(no).build_lossy().intercept(uri))
 }
 
 /// `NO_PROXY` as the library takes it: it knows no ports and no `*.` before a domain.

@@ -203,10 +203,10 @@ async fn serve_once(
     commands: mpsc::Sender<Command>,
 ) -> zbus::Result<()> {
     let manager = Manager { status: status.clone(), commands };
-    let builder = Builder::unix_stream(UnixStream::connect(socket).await?);
-    let connection: Connection = builder.serve_at(PATH, manager)?.build().await?;
+    let builder = Builder::unix_stream(UnixStream::connect(socket).await?.into_std()?);
+    let connection: Connection = builder.serve_at(PATH, manager).build().await?;
     // The builder's own way waits in the queue for the name and says nothing of it.
-    connection.request_name_with_flags(NAME, RequestNameFlags::DoNotQueue.into()).await?;
+    connection.request_name_with_flags(NAME, RequestNameFlags::DO_NOT_QUEUE).await?;
     tracing::info!("acquired the D-Bus name {NAME}");
     let emitter = SignalEmitter::new(&connection, PATH)?;
     let mut messages = MessageStream::from(&connection);

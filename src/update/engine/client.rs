@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::StreamExt as _;
-use zbus::{Connection, MatchRule, MessageStream, message::Type, zvariant::DynamicType};
+use zbus::{Connection, DynamicType, MatchRule, MessageStream, message::Type};
 
 use crate::{
     bus::{INTERFACE, NAME, PATH, Wire},
@@ -131,8 +131,8 @@ impl Updater {
     }
 
     async fn signals(&self) -> Result<MessageStream, ClientError> {
-        let rule = MatchRule::builder().msg_type(Type::Signal).sender(NAME)?;
-        let rule = rule.path(PATH)?.interface(INTERFACE)?.build();
+        let rule = MatchRule::builder().msg_type(Type::Signal).sender(NAME);
+        let rule = rule.path(PATH).interface(INTERFACE).build()?;
         Ok(MessageStream::for_match_rule(rule, &self.0, None).await?)
     }
 

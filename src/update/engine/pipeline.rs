@@ -217,14 +217,14 @@ fn run(
     let (full, to_hash) = sync_channel(CHUNKS);
     let (empty, to_fill) = sync_channel(CHUNKS);
     let (surveyors, known, is_there) = surveyors();
-    for target in targets.chunks_exact_mut(OPERATION_BYTES_MAX) {
-        free.send(target).expect("there is room for all");
+    for target in targets.as_chunks_mut::<OPERATION_BYTES_MAX>().0 {
+        free.send(&mut target[..]).expect("there is room for all");
     }
-    for chunk in chunks.chunks_exact_mut(PART_BYTES) {
-        empty.send(chunk).expect("there is room for all");
+    for chunk in chunks.as_chunks_mut::<PART_BYTES>().0 {
+        empty.send(&mut chunk[..]).expect("there is room for all");
     }
     let tree = thread::scope(|scope| {
-        for (surveyor, room) in surveyors.into_iter().zip(parts.chunks_exact_mut(PART_BYTES)) {
+        for (surveyor, room) in surveyors.into_iter().zip(parts.as_chunks_mut::<PART_BYTES>().0) {
             scope.spawn(move || surveyor.look(medium, job, room));
         }
         let unpacking =

@@ -3,11 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use tokio::net::UnixStream;
-use zbus::{
-    Connection,
-    connection::Builder,
-    zvariant::{OwnedObjectPath, OwnedValue},
-};
+use zbus::{Connection, OwnedObjectPath, OwnedVariant, connection::Builder};
 
 const SERVICE: &str = "org.freedesktop.systemd1";
 const PATH: &str = "/org/freedesktop/systemd1";
@@ -23,7 +19,7 @@ type Row = (String, String, String, String, String, String, OwnedObjectPath, u32
 /// D-Bus's.
 pub async fn connect(socket: &Path) -> zbus::Result<Connection> {
     let connecting = async {
-        let stream = UnixStream::connect(socket).await?;
+        let stream = UnixStream::connect(socket).await?.into_std()?;
         Builder::unix_stream(stream).method_timeout(CALL_TIMEOUT).build().await
     };
     match tokio::time::timeout(CALL_TIMEOUT, connecting).await {
@@ -53,8 +49,8 @@ pub async fn status_text(bus: &Connection, unit: &str) -> zbus::Result<String> {
     let property = ("org.freedesktop.systemd1.Service", "StatusText");
     let properties = Some("org.freedesktop.DBus.Properties");
     let reply = bus.call_method(Some(SERVICE), &path, properties, "Get", &property).await?;
-    let value: OwnedValue = reply.body().deserialize()?;
-    Ok(String::try_from(value)?)
+    let value: OwnedVariant = reply.body().deserialize()?;
+    String::try_from(value)
 }
 
 /// Has systemd stop every unit in its own way and order, and restart the machine then.

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use twox_hash::XxHash3_128;
+use walkdir::os::unix::MetadataExt as _;
 
 use crate::place;
 
@@ -19,13 +20,13 @@ const MAX_DIRECTORIES: usize = 200_000;
 /// Hashes of the paths and inode numbers of directories.
 pub type Directories = BTreeSet<u64>;
 
-fn hash(path: &Path, metadata: &Metadata) -> u64 {
-    XxHash3_128::oneshot_with_seed(metadata.ino(), path.as_os_str().as_encoded_bytes()) as u64
+fn hash(path: &Path, inode: u64) -> u64 {
+    XxHash3_128::oneshot_with_seed(inode, path.as_os_str().as_encoded_bytes()) as u64
 }
 
 pub fn directories(root: &Path) -> Directories {
     let all = place::walk(root).filter(|it| it.file_type().is_dir());
-    all.filter_map(|it| Some(hash(it.path(), &it.metadata().ok()?))).take(MAX_DIRECTORIES).collect()
+    all.filter_map(|it| Some(hash(it.path(), it.metadata().ok()?.ino()))).take(MAX_DIRECTORIES).collect()
 }
 
 /// Whether a directory's file system updates the ctime at every rename, and at the first write after a sync.
@@ -57,7 +58,8 @@ pub fn list(root: &Path, since_unix_s: u64, stable: &Directories) -> Option<Chan
     let is_changed = |it: &Metadata| it.dev() != device || it.ctime().unsigned_abs() >= since_unix_s;
     // A new entry sets both times. A rename sets only one, which reveals a directory that has been away and is back.
     let is_renamed = |path: &Path, it: &Metadata| {
-        (it.ctime(), it.ctime_nsec()) != (it.mtime(), it.mtime_nsec()) || !stable.contains(&hash(path, it))
+        (it.ctime(), it.ctime_nsec()) != (it.mtime(), it.mtime_nsec())
+            || !stable.contains(&hash(path, it.ino()))
     };
     let (mut changes, mut pending) = (Changes::default(), vec![(PathBuf::new(), top, false)]);
     while let Some((relative, metadata, is_in_renamed)) = pending.pop() {

@@ -9,7 +9,8 @@ use std::process::Command;
 
 use proa_volume_model::marker::Found;
 use proa_volume_model::source::{self, Backing, STACKS_DIRECTORY};
-use walkdir::{DirEntry, WalkDir};
+use walkdir::os::unix::MetadataExt as _;
+use walkdir::{DirEntry, Metadata, WalkDir};
 
 use crate::{Error, Result, child, devices, files, markers, mounts, podman};
 
@@ -51,7 +52,8 @@ pub fn has_content(path: &Path) -> bool {
 
 /// All files at a path. No link is followed, and files that vanish meanwhile are skipped.
 pub fn walk(path: &Path) -> impl Iterator<Item = DirEntry> {
-    let entries = WalkDir::new(path).follow_root_links(false).into_iter();
+    // A container chooses the depth, and each open level takes a file descriptor.
+    let entries = WalkDir::new(path).follow_root_links(false).max_open(32).into_iter();
     entries.filter_entry(|it| it.depth() != 1 || is_data(it.path())).flatten()
 }
 
@@ -62,7 +64,7 @@ pub fn measure(path: &Path) -> u64 {
 
 /// The result of [`measure`], and the number of entries.
 pub fn count(path: &Path) -> (u64, u64) {
-    let bytes = |it: fs::Metadata| it.blocks() * 512 / if it.is_dir() { 1 } else { it.nlink().max(1) };
+    let bytes = |it: Metadata| it.blocks() * 512 / if it.is_dir() { 1 } else { it.nlink().max(1) };
     walk(path)
         .flat_map(|it| it.metadata())
         .map(bytes)

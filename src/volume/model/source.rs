@@ -2,6 +2,7 @@
 
 use std::path::{Component, Path};
 
+use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
 
 /// The parent of each stack's data directories, for bind mounts with a relative source.
@@ -16,7 +17,7 @@ const TEMPORARY: [&str; 8] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/loc
 
 /// A hash for file names and change detection.
 pub fn fingerprint(bytes: &[u8]) -> String {
-    format!("{:x}", Sha1::digest(bytes))
+    HEXLOWER.encode(&Sha1::digest(bytes))
 }
 
 /// Whether these options of `podman volume create` describe an NFS mount, which has no data on the machine.

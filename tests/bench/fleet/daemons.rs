@@ -197,10 +197,11 @@ async fn publish_endpoints(
 }
 
 async fn follow_inventory(client: Client, machines: String, progress: Arc<Progress>) {
-    for round in 0.. {
+    let mut is_first = true;
+    loop {
         let revision = read(&client, inventory::PREFIX).await;
         read(&client, &machines).await;
-        progress.loads.fetch_add(usize::from(round == 0), Relaxed);
+        progress.loads.fetch_add(usize::from(std::mem::take(&mut is_first)), Relaxed);
         let (key, end) = prefix_range(inventory::PREFIX.as_bytes());
         client.watch_once(key, end, revision + 1).count().await;
     }

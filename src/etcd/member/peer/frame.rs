@@ -117,8 +117,8 @@ impl Handshake {
         out[8..10].copy_from_slice(&VERSION.to_be_bytes());
         out[10] = PURPOSES.iter().position(|purpose| *purpose == self.purpose).expect("all are listed") as u8;
         let words = [self.cluster_id, self.from, self.to, self.boot, self.count];
-        for (slot, word) in out[11..].chunks_exact_mut(8).zip(words) {
-            slot.copy_from_slice(&word.to_be_bytes());
+        for (slot, word) in out[11..].as_chunks_mut().0.iter_mut().zip(words) {
+            *slot = word.to_be_bytes();
         }
         out
     }

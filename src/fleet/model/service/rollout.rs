@@ -197,7 +197,7 @@ impl<'p, 'a> Rollout<'p, 'a> {
         let failed_dependency = || {
             let name = self.target().spec.depends_on.keys().find(|name| self.has_failed_together(name))?;
             let reason = format!("its dependency {name} failed to deploy");
-            Some(Failure { version, reason, replica: None, wrote_data: false }).filter(|_| !self.has_begun())
+            (!self.has_begun()).then_some(Failure { version, reason, replica: None, wrote_data: false })
         };
         let Some(failure) = failed_replica.or_else(failed_dependency) else { return };
         self.log(format!("version {version} failed: {}", failure.reason));

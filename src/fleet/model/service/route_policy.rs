@@ -205,27 +205,33 @@ macro_rules! checked_text {
 
 checked_text!(
     /// The name of a cookie. Source: RFC 9110, "token".
-    Token, check_token
+    Token,
+    check_token
 );
 checked_text!(
     /// The lowercase name of a header that a route may set.
-    HeaderName, check_header_name
+    HeaderName,
+    check_header_name
 );
 checked_text!(
     /// The value of a header.
-    HeaderValue, check_header_value
+    HeaderValue,
+    check_header_value
 );
 checked_text!(
     /// Text that can stand in quotes in a header.
-    Realm, check_realm
+    Realm,
+    check_realm
 );
 checked_text!(
     /// An HTTP or HTTPS URL without a query or a final slash.
-    BaseUrl, check_base_url
+    BaseUrl,
+    check_base_url
 );
 checked_text!(
     /// A hash that `htpasswd` writes: bcrypt, Apache's MD5 or SHA-1.
-    PasswordHash, check_password_hash
+    PasswordHash,
+    check_password_hash
 );
 
 fn consists_of(text: &str, extra: &str) -> bool {

@@ -4,7 +4,7 @@
 //! repeats nor loses one. The planner then runs the job as any other, and clears the flag.
 
 use chrono::DateTime;
-use croner::Cron;
+use croner::parser::{CronParser, Seconds, Year};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::Catalog;
@@ -38,8 +38,11 @@ pub struct Runs {
 /// # Errors
 /// The expression is invalid, or matches no date.
 pub fn next(expression: &str, unix_s: u64) -> Result<u64, String> {
+    // "Sloppy" ranges are steps without an end, such as `5/20`.
+    let parser =
+        CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true).build();
     let find = || {
-        let cron = Cron::new(Some(expression).filter(|it| it.len() <= MAX_EXPRESSION_BYTES)?).parse().ok()?;
+        let cron = parser.parse(Some(expression).filter(|it| it.len() <= MAX_EXPRESSION_BYTES)?).ok()?;
         let after = DateTime::from_timestamp(unix_s.try_into().ok()?, 0)?;
         cron.find_next_occurrence(&after, false).ok()?.timestamp().try_into().ok()
     };
@@ -96,6 +99,7 @@ mod tests {
             ("0 0 * * 7",     Some(2 * 86_400)),
             ("0 0 15 * MON",  Some(3 * 86_400)),
             ("*/20 1 * * *",  Some(3600)),
+            ("5/20 * * * *",  Some(300)),
             ("0 0 30 2 *",    None),
             ("* * * * * *",   None),
             ("*/0 * * * *",   None),

@@ -117,7 +117,8 @@ impl Bus {
         }
         let socket = self.socket.clone().ok_or_else(|| Error::Bus("D-Bus is not available".to_owned()))?;
         let connecting = async {
-            let stream = UnixStream::connect(&socket).await.map_err(|error| Error::Bus(error.to_string()))?;
+            let stream = UnixStream::connect(&socket).await.and_then(UnixStream::into_std);
+            let stream = stream.map_err(|error| Error::Bus(error.to_string()))?;
             let builder = Builder::unix_stream(stream).method_timeout(CALL_TIMEOUT);
             builder.build().await.map_err(|error| Error::Bus(error.to_string()))
         };
@@ -173,8 +174,8 @@ impl Bus {
 /// Tells of signals that an update waits, until the connection ends.
 async fn listen(connection: Connection, ready: Arc<Notify>) {
     let rule = MatchRule::builder().msg_type(Type::Signal).interface(INTERFACE);
-    let Ok(rule) = rule.and_then(|rule| rule.member("StatusUpdate")) else { return };
-    let Ok(mut signals) = MessageStream::for_match_rule(rule.build(), &connection, None).await else {
+    let Ok(rule) = rule.member("StatusUpdate").build() else { return };
+    let Ok(mut signals) = MessageStream::for_match_rule(rule, &connection, None).await else {
         return;
     };
     // The stream must not keep a connection alive that the bus has given up.

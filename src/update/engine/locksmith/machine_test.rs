@@ -31,7 +31,10 @@ async fn start(socket: &Path) -> Daemon {
 }
 
 async fn connect(socket: &Path) -> Connection {
-    Builder::unix_stream(UnixStream::connect(socket).await.unwrap()).build().await.unwrap()
+    Builder::unix_stream(UnixStream::connect(socket).await.unwrap().into_std().unwrap())
+        .build()
+        .await
+        .unwrap()
 }
 
 fn status(operation: &str) -> Status {

@@ -13,13 +13,10 @@ use super::{
     pair::{Chunk, Pair, State},
     unhex,
 };
-use sha2::digest::{consts::U64, generic_array::GenericArray};
+use sha2::block_api::compress256;
 
 const CHUNK_BYTES: usize = size_of::<Chunk>();
 const STATE_BYTES: usize = size_of::<State>();
-
-/// Chunks that are compressed by one call, so that what a call costs is shared.
-const CHUNKS_AT_ONCE: usize = 16;
 
 const START: State =
     [0x6a09_e667, 0xbb67_ae85, 0x3c6e_f372, 0xa54f_f53a, 0x510e_527f, 0x9b05_688c, 0x1f83_d9ab, 0x5be0_cd19];
@@ -48,8 +45,8 @@ impl RunningSha256 {
     /// Takes the next bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         let (first, whole) = self.take(bytes);
-        compress(&mut self.state, first.as_slice());
-        compress(&mut self.state, whole);
+        compress256(&mut self.state, first.as_slice());
+        compress256(&mut self.state, whole);
     }
 
     /// Takes the next bytes of two messages.
@@ -58,8 +55,8 @@ impl RunningSha256 {
         let parts = [(first_a.as_slice(), first_b.as_slice()), (whole_a, whole_b)];
         for (chunks_a, chunks_b) in parts {
             let (rest_a, rest_b) = pair.compress([&mut a.state, &mut b.state], chunks_a, chunks_b);
-            compress(&mut a.state, rest_a);
-            compress(&mut b.state, rest_b);
+            compress256(&mut a.state, rest_a);
+            compress256(&mut b.state, rest_b);
         }
     }
 
@@ -107,14 +104,14 @@ impl RunningSha256 {
         let length = (self.bytes * 8).to_be_bytes();
         let chunks = (rest.len() + 1 + length.len()).div_ceil(CHUNK_BYTES);
         bytes[chunks * CHUNK_BYTES - length.len()..][..length.len()].copy_from_slice(&length);
-        compress(&mut self.state, &tail[..chunks]);
+        compress256(&mut self.state, &tail[..chunks]);
         Sha256(self.state_bytes())
     }
 
     fn state_bytes(&self) -> [u8; STATE_BYTES] {
         let mut bytes = [0; STATE_BYTES];
-        for (to, word) in bytes.chunks_exact_mut(4).zip(self.state) {
-            to.copy_from_slice(&word.to_be_bytes());
+        for (to, word) in bytes.as_chunks_mut().0.iter_mut().zip(self.state) {
+            *to = word.to_be_bytes();
         }
         bytes
     }
@@ -139,16 +136,6 @@ impl RunningSha256 {
         let mut chunk = [0; CHUNK_BYTES];
         chunk[..rest.len()].copy_from_slice(rest);
         Some(Self { state, bytes, chunk })
-    }
-}
-
-fn compress(state: &mut State, chunks: &[Chunk]) {
-    let mut batch = [GenericArray::<u8, U64>::default(); CHUNKS_AT_ONCE];
-    for group in chunks.chunks(CHUNKS_AT_ONCE) {
-        for (to, from) in batch.iter_mut().zip(group) {
-            to.copy_from_slice(from);
-        }
-        sha2::compress256(state, &batch[..group.len()]);
     }
 }
 
