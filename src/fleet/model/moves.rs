@@ -113,9 +113,11 @@ fn check_movable(cluster: &Cluster, unit: &UnitName) -> Result<(), String> {
     if cluster.catalog().replica(unit).is_some() {
         return Err("is a replica of a service, which rebalances itself".to_owned());
     }
+    if let Some(source) = local_data(file) {
+        return Err(format!("writes to the volume {source}, which would stay behind"));
+    }
     if asks.global || asks.pin || asks.machine_id.is_some() {
         return Err("has Global=, Pin= or MachineID=".to_owned());
     }
-    local_data(file)
-        .map_or(Ok(()), |source| Err(format!("writes to the volume {source}, which would stay behind")))
+    Ok(())
 }

@@ -7,6 +7,7 @@ use proa_base::ids::MachineId;
 
 use crate::glob::{BadGlob, Glob};
 use crate::quadlet::as_service;
+use crate::service::unit_usage::local_data;
 use crate::service::{container::CONFIDENTIAL_FILE, from_unit, name::BadName, name::Name, records::SecretId};
 use crate::unit_file::{UnitFile, UnitOption};
 use crate::unit_name::{BadUnitName, UnitName, with_default_type};
@@ -38,7 +39,8 @@ pub struct Requirements {
     pub replaces: Vec<Glob>,
     /// On every machine that matches, not on one.
     pub global: bool,
-    /// Stays on the first machine that it is scheduled on.
+    /// Stays on the first machine that it is scheduled on. This is the default if it writes to a volume, and
+    /// neither a machine nor another unit determines its place.
     pub pin: bool,
     /// The cluster-wide lock that its machine must hold to run it.
     pub lock: Option<String>,
@@ -158,11 +160,8 @@ impl Requirements {
     /// are passed over: see [`unknown_keys`].
     pub fn of(name: &UnitName, file: &UnitFile) -> Result<Self, RequirementError> {
         let section: Vec<&UnitOption> = in_section(file).collect();
-        if section.is_empty() {
-            return Ok(Self::default());
-        }
         let values = |key| values_of(name, &section, key);
-        let requirements = Self {
+        let mut requirements = Self {
             machine_id: machine_id(values(Key::MachineId))?,
             machine_of: machine_of(values(Key::MachineOf))?,
             metadata: metadata(values(Key::MachineMetadata))?,
@@ -175,6 +174,9 @@ impl Requirements {
                 .or(boolean("AtMostOnce", values(Key::AtMostOnce))?.then(|| name.to_string())),
             secrets: words(&values(Key::Secret)).map(secret).collect::<Result<_, _>>()?,
         };
+        let is_free =
+            !requirements.global && requirements.machine_id.is_none() && requirements.machine_of.is_empty();
+        requirements.pin |= is_free && values(Key::Pin).is_empty() && local_data(file).is_some();
         requirements.check_combination()?;
         Ok(requirements)
     }

@@ -34,7 +34,6 @@ fn unit_files_and_jobs_are_deployed_and_their_journals_are_merged() {
     expect(machine, "fleetctl scale notes=2", 1, &["it writes to the volume notes"]);
     machine.ask("systemctl kill --signal=KILL notes@2");
     machine.wait_for("fleetctl list-units --fields unit,restarts | grep 'notes@2.service[[:space:]]*1$'");
-    expect(machine, "fleetctl load /notes.container", 0, &["add Pin=true"]);
 
     // The second phase of enabling authentication, in which machines without a key must read secrets too.
     machine.ask("echo \"$(cat /var/lib/proa/key),open\" | proa-key set");

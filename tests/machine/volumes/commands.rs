@@ -125,7 +125,7 @@ fn failed_imports_change_nothing(machine: &Machine) {
 
 fn a_plain_unit_is_protected_too(first: &Machine, second: &Machine) {
     let command = "/usr/bin/docker run --rm --init -v %p-rows:/data plain sh -c 'echo started >>/data/log; exec sleep 9999'";
-    first.write("/notes.service", format!("[Service]\nExecStart={command}\n[X-Fleet]\nPin=true\n"));
+    first.write("/notes.service", format!("[Service]\nExecStart={command}\n"));
     let starts = |machine: &Machine, count| {
         machine.wait_for(&format!(
             "[ $(grep -c . /var/lib/containers/storage/volumes/notes-rows/_data/log) = {count} ]"

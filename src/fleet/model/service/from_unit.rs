@@ -41,7 +41,9 @@ pub fn stack(unit: &UnitName, file: &UnitFile) -> Result<Stack, String> {
         ));
     }
     let instance = super::records::unit_name(&name, 1);
-    let asks = Requirements::of(&instance, file).map_err(|error| error.to_string())?;
+    let mut asks = Requirements::of(&instance, file).map_err(|error| error.to_string())?;
+    // A service's volumes have pins of their own.
+    asks.pin &= crate::requirements::last_value(file, "Pin").is_some();
     let routes = file.options().iter().filter(|it| is_fleet(&it.section) && it.name == "Route");
     let routes: Vec<Route> = routes.map(|it| route(&it.value)).collect::<Result<_, _>>()?;
     let mut usage = Usage::of(file);

@@ -123,11 +123,11 @@ pub fn warnings(name: &UnitName, file: &UnitFile) -> Vec<String> {
     let mut warnings: Vec<String> = ignored
         .map(|option| format!("Unit {name} has {option}=, which has an effect only with fleetctl up."))
         .collect();
-    let can_move = !asks.pin && !asks.global && asks.machine_id.is_none();
-    if let Some(source) = local_data(file).filter(|_| can_move) {
+    let follows = !asks.machine_of.is_empty() && last_value(file, "Pin").is_none();
+    if let Some(source) = local_data(file).filter(|_| follows) {
         warnings.push(format!(
-            "Unit {name} writes to the volume {source}, but can move to another machine without that data. To \
-             keep it with its data, add Pin=true to its [X-Fleet] section."
+            "Unit {name} writes to the volume {source}, but follows another unit without that data. To keep both \
+             with the data, add Pin=true to the [X-Fleet] section of the unit in its MachineOf=."
         ));
     }
     warnings

@@ -1,5 +1,6 @@
 //! The checks of `fleetctl up`, and unit files as services.
 
+use proa_fleet_model::requirements::Requirements;
 use proa_fleet_model::service::login::Registry;
 use proa_fleet_model::service::network::{Protocol, PublishedPort};
 use proa_fleet_model::service::spec::{Condition, Definition};
@@ -61,7 +62,7 @@ fn a_stack_can_exceed_one_transaction() {
 }
 
 #[test]
-fn the_data_of_a_unit_file_pins_a_service_and_warns_a_plain_unit() {
+fn the_data_of_a_unit_file_pins_a_service_and_a_plain_unit() {
     #[rustfmt::skip]
     let cases = [
         ("[Service]\nExecStart=/usr/bin/docker run -v data:/d -v /etc/a:/a:ro db",     "data"),
@@ -75,12 +76,14 @@ fn the_data_of_a_unit_file_pins_a_service_and_warns_a_plain_unit() {
         let sources: Vec<String> =
             from_text(text).unwrap().spec.volumes.into_iter().map(|it| it.source).collect();
         assert_eq!(sources.join(" "), want, "{text}");
-        let warnings = |text: &str| unit_usage::warnings(&name("s"), &UnitFile::parse(text).unwrap()).len();
-        assert_eq!(
-            (warnings(text), warnings(&format!("{text}\n[X-Fleet]\nPin=true"))),
-            (sources.len(), 0),
-            "{text}"
-        );
+        let file = |option: &str| UnitFile::parse(&format!("{text}\n[X-Fleet]\n{option}")).unwrap();
+        let is_pinned = |option| Requirements::of(&name("s"), &file(option)).unwrap().pin;
+        assert_eq!(is_pinned(""), !want.is_empty(), "{text}");
+        for option in ["Pin=false", "Global=true", "MachineID=0123abcd", "MachineOf=a.service"] {
+            assert!(!is_pinned(option), "{text} {option}");
+        }
+        let warnings = |option| unit_usage::warnings(&name("s"), &file(option)).len();
+        assert_eq!((warnings(""), warnings("MachineOf=a.service")), (0, sources.len()), "{text}");
     }
 }
 
