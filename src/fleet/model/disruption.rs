@@ -40,6 +40,8 @@ pub struct Peer {
     pub machine: String,
     /// Whether the shutdown must wait until it is healthy.
     pub is_awaited: bool,
+    /// Whether the healthy replicas on other machines are a majority of the service.
+    pub has_majority: bool,
 }
 
 /// A service, a global unit, or the instances of a template.
@@ -84,7 +86,9 @@ fn peers(cluster: &Cluster, service: &Name, machine: MachineId) -> Vec<Peer> {
     let (own, others): (Vec<_>, Vec<_>) =
         stateful::members(cluster, service).into_iter().partition(|it| it.machine == Some(machine));
     let Some(own) = own.first() else { return Vec::new() };
+    let has_majority = 2 * others.iter().filter(|it| it.is_available).count() > others.len() + 1;
     let peer = |it: stateful::Member| Peer {
+        has_majority,
         name: stateful::replica_name(service, it.slot),
         machine: it.machine.map(|id| id.to_string()).unwrap_or_default(),
         is_awaited: match own.health {

@@ -4,7 +4,8 @@ use proa_fleet_model::service::status::{ServiceStatus, State};
 use proa_fleet_model::service::unsafe_defaults::UnsafeDefault;
 use proa_fleet_model::{service::certificates::ACME_PREFIX, service::records::Waiting};
 use proa_image_model::MIN_COPIES;
-use proa_machine_api::{age, status::reachable, view::View};
+use proa_machine_api::status::{NEEDS_REBOOT, Report, reachable};
+use proa_machine_api::{age, view::View};
 
 use super::{Findings, Observation, list};
 
@@ -133,6 +134,29 @@ pub(super) fn images(observation: &Observation, findings: &mut Findings) {
     {
         let remedy = "start the machines that are down, free space with proactl disk prune, or deploy again with fleetctl up";
         findings.warning("missing-image-copies", format!("too few machines have the image {names}"), remedy);
+    }
+}
+
+/// Reports the stateful replicas that keep their peers' machines from rebooting into an update.
+pub(super) fn blocked_updates(view: &View, machines: &[Report], findings: &mut Findings) {
+    for service in view.services.iter().filter(|it| it.state == State::Degraded) {
+        let stateful = service.replicas.iter().filter(|it| it.name.is_some());
+        let (up, down): (Vec<_>, Vec<_>) = stateful.partition(|it| it.is_ready());
+        // A machine that reboots for the update takes its replica down for a while.
+        let is_rebooting = down.iter().any(|it| view.locks.iter().any(|lock| lock.holder == it.machine));
+        if is_rebooting || 2 * up.len().saturating_sub(1) > service.desired as usize {
+            continue;
+        }
+        let waiting = reachable(machines).filter(|(machine, status)| {
+            status.update.state == NEEDS_REBOOT && up.iter().any(|it| it.machine == machine.id)
+        });
+        let (waiting, down) =
+            (list(waiting.map(|(it, _)| &it.name)), list(down.iter().flat_map(|it| &it.name)));
+        if let Some((waiting, down)) = waiting.zip(down) {
+            let cause = format!("the OS update of {waiting} waits until {down} is healthy");
+            let remedy = "repair that replica, or run fleetctl replace for it";
+            findings.about([&service.name], |it| it.error("blocked-update", cause, remedy));
+        }
     }
 }
 

@@ -86,6 +86,7 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
     encryption::check(&observation.machines, &mut findings);
     if let Some(view) = &observation.view {
         cluster::check(view, observation.now_unix_s, &mut findings);
+        cluster::blocked_updates(view, &observation.machines, &mut findings);
     }
     cluster::images(observation, &mut findings);
     if let Some(overview) = &observation.backups {

@@ -1,6 +1,6 @@
 //! Thresholds and false alarms. `tests/machine/operations` injects the faults into real machines.
 
-use proa_machine_api::status::{Member, Status};
+use proa_machine_api::status::{Member, NEEDS_REBOOT, Status};
 use proa_machine_api::view::Lock;
 
 use super::*;
@@ -80,6 +80,32 @@ fn routine_work_is_not_reported_until_it_is_overdue() {
         view.certificates = [("acme.a".into(), (NOW - 85 * DAY, NOW + 5 * DAY))].into()
     });
     check("stale-backup", |it, _| it.machines[0].status.iter_mut().for_each(|status| status.uptime_s = 3600));
+}
+
+#[test]
+fn a_stateful_replica_that_blocks_an_os_update_is_an_error() {
+    let with = |replicas: u32, state: &'static str, holder: &'static str| {
+        move |it: &mut Observation, view: &mut View| {
+            let replica = |slot: u32| {
+                serde_json::json!({
+                    "unit": format!("db@{slot}.service"), "name": format!("db-{slot}"), "version": 1, "restarts": 0,
+                    "machine": if slot == 1 { "a" } else { "b" }, "phase": "running",
+                    "health": if slot == 1 { "unhealthy" } else { "healthy" },
+                })
+            };
+            let service = serde_json::json!({
+                "name": "db", "stack": "db", "state": "degraded", "version": 1, "desired": replicas,
+                "ready": replicas - 1, "ports": [], "history": [], "replicas": Vec::from_iter((1..=replicas).map(replica)),
+            });
+            view.services.push(serde_json::from_value(service).expect("a valid service"));
+            view.locks.push(Lock { holder: holder.into(), since_unix_s: Some(NOW), ..Lock::default() });
+            it.machines[1].status.iter_mut().for_each(|status| status.update.state = state.into());
+        }
+    };
+    check("blocked-update degraded-service", with(3, NEEDS_REBOOT, "b"));
+    check("degraded-service", with(3, "", "b"));
+    check("degraded-service", with(3, NEEDS_REBOOT, "a"));
+    check("degraded-service", with(5, NEEDS_REBOOT, "b"));
 }
 
 #[test]

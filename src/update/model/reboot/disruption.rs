@@ -37,6 +37,8 @@ pub struct Peer {
     pub machine: String,
     /// Whether the reboot must wait until it is healthy.
     pub is_awaited: bool,
+    /// Whether the healthy replicas on other machines are a majority of the service.
+    pub has_majority: bool,
 }
 
 impl Peer {

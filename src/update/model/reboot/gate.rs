@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::concurrency::Concurrency;
-use super::disruption::Disruption;
+use super::disruption::{Disruption, Peer};
 use super::lease::{self, Intent, Phase, Reap, Record, Suspect};
 use super::quorum::{self, Short, Voter};
 use super::semaphore::Semaphore;
@@ -22,6 +22,8 @@ use super::window;
 
 /// The default drain timeout for units that gain nothing from waiting: a few plans of the scheduler.
 const SETTLED_DRAIN_S: u64 = 15;
+/// The time for a stateful replica to recover, before a service that has a majority without it does not wait.
+const PEER_RECOVERY_S: u64 = 600;
 /// The holders that a message names.
 const MAX_NAMED: usize = 4;
 
@@ -324,8 +326,9 @@ fn with_lock(sight: &Sight, mine: &Intent, member: Option<u64>, wait: impl Fn(Wh
     }
     let has_timed_out = is_overdue && sight.limits.is_drain_explicit;
     // The lock's maximum does not matter: stateful replicas always go down one at a time.
+    let is_spared = |peer: &Peer| has_timed_out || (peer.has_majority && sight.draining_s >= PEER_RECOVERY_S);
     let mut peers = sight.disruption.peers.iter();
-    if let Some(peer) = peers.find(|it| it.is_rebooting(sight.records) || (it.is_awaited && !has_timed_out)) {
+    if let Some(peer) = peers.find(|it| it.is_rebooting(sight.records) || (it.is_awaited && !is_spared(it))) {
         return wait(Why::PeerDown(peer.name.clone()));
     }
     let is_forced = mine.version.is_empty() || has_timed_out;

@@ -346,7 +346,7 @@ fn stateful_replicas_reboot_one_at_a_time_whatever_the_lock_allows() {
     let (commit, wait) =
         (|| Step::Commit(intent(Phase::Rebooting, "boot 1")), || Step::Rest(Why::PeerDown("db-2".into())));
     let paired = || {
-        let peers = vec![Peer { name: "db-2".into(), machine: "b".into(), is_awaited: false }];
+        let peers = vec![Peer { name: "db-2".into(), machine: "b".into(), ..Peer::default() }];
         World { disruption: Disruption { peers, ..Disruption::default() }, ..ready() }
     };
     let unhealthy = |w: &mut World| w.disruption.peers[0].is_awaited = true;
@@ -357,6 +357,9 @@ fn stateful_replicas_reboot_one_at_a_time_whatever_the_lock_allows() {
     check("its peer is not", paired, unhealthy, wait());
     check("nor after the default timeout", paired, |w| (unhealthy(w), w.draining_s = 600).0, wait());
     check("an explicit timeout ends the wait", paired, |w| (unhealthy(w), timed_out(w)).0, commit());
+    let majority = |w: &mut World| (unhealthy(w), w.disruption.peers[0].has_majority = true).0;
+    check("a majority gives it time to recover", paired, |w| (majority(w), w.draining_s = 599).0, wait());
+    check("and then does without it", paired, |w| (majority(w), w.draining_s = 600).0, commit());
     check("its peer has decided to reboot", paired, rebooting, wait());
     check("no timeout ends that wait", paired, |w| (rebooting(w), timed_out(w)).0, wait());
 }

@@ -96,6 +96,10 @@ impl World {
         let report = cordon(&self.simulation.store.cluster, machine(number)).unwrap().disruption.unwrap();
         self.simulation.store.uncordon(number);
         assert_eq!(report.peers.len(), 2);
+        assert!(
+            !report.peers.iter().any(|it| it.is_awaited && it.has_majority),
+            "one of three is no majority"
+        );
         report.peers.into_iter().filter(|it| it.is_awaited).map(|it| it.name).collect()
     }
 }
