@@ -108,7 +108,7 @@ make_esp() {
 # are there once more; to the download that is nothing.
 add_bios_loader() {
     local debian=$1
-    printf 'DEFAULT proa\nLABEL proa\nLINUX /syslinux/vmlinuz\nINITRD /syslinux/initrd\nAPPEND %s\n' "$cmdline" >"$work/syslinux.cfg"
+    printf 'NOESCAPE 1\nALLOWOPTIONS 0\nDEFAULT proa\nLABEL proa\nLINUX /syslinux/vmlinuz\nINITRD /syslinux/initrd\nAPPEND %s\n' "$cmdline" >"$work/syslinux.cfg"
     put_on_esp "$out/vmlinuz" /syslinux/vmlinuz
     put_on_esp "$out/initrd" /syslinux/initrd
     put_on_esp "$work/syslinux.cfg" /syslinux/syslinux.cfg

@@ -26,6 +26,7 @@ mod install;
 mod interface;
 mod kernel;
 mod kexec;
+mod loader;
 mod logs;
 mod mapper;
 mod memory;

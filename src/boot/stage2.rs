@@ -114,6 +114,9 @@ fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result
     } else if !provisioning::is_pending() {
         encryption::remove_boot_secrets(Path::new(SYSROOT)).unwrap_or_else(console::say_for_the_log);
     }
+    if let Err(error) = crate::loader::disable_prompt(Path::new(SYSROOT)) {
+        console::say_for_the_log(format_args!("cannot disable the boot loader's prompt: {error}"));
+    }
     let identity = identify(network.hostname())?;
     if let Identity::New(_) = identity {
         distinguish(slots);

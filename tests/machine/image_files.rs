@@ -61,6 +61,7 @@ fn the_kernel_is_hardened() {
     assert!(
         loader.contains(" panic=10") && !loader.contains("init_on_alloc") && !loader.contains("mitigations")
     );
+    assert!(loader.starts_with("NOESCAPE 1\nALLOWOPTIONS 0\n"), "{loader}");
     let first_archive = output(r#"cpio --quiet -t <"$0/initrd""#, &image_dir());
     assert!(first_archive.contains("kernel/x86/microcode/AuthenticAMD.bin"), "{first_archive}");
 }
