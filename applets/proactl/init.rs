@@ -20,7 +20,7 @@ pub struct Init {
     /// encrypt the machines' disks, and unlock them with the TPM
     #[argh(switch)]
     encrypt: bool,
-    /// a Tang server that unlocks the disks too, as URL or URL#THUMBPRINT; implies --encrypt
+    /// a Tang server that unlocks the disks instead of the TPM, as URL or URL#THUMBPRINT; implies --encrypt
     #[argh(option, arg_name = "url")]
     tang: Vec<String>,
     /// a kernel parameter for all machines
@@ -56,7 +56,8 @@ impl Init {
         }
         proa_base::settings::checks::tang_servers(&tang.join(",")).about("invalid --tang")?;
         if (encrypt || !tang.is_empty()) && !parameters.iter().any(|it| it.starts_with("proa.encrypt")) {
-            parameters.push("proa.encrypt=true".into());
+            // With the TPM as an alternative, a stolen machine would need no Tang server.
+            parameters.push(if tang.is_empty() { "proa.encrypt=true" } else { "proa.encrypt=tang" }.into());
         }
         parameters.extend((!tang.is_empty()).then(|| format!("proa.tang={}", tang.join(","))));
         let words = Change { set: parameters.clone(), ..Change::default() }.words();

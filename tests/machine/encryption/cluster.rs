@@ -19,7 +19,10 @@ fn visit(site: &Site) -> usize {
 #[test]
 #[ignore = "long: make prove STAGES=encryption-outages"]
 fn a_cluster_returns_from_a_power_failure_and_recovers_a_machine_that_missed_a_rotation() {
-    let Some(site) = Site::start(&format!("--tang {TANG} --image media/../proa.img")) else { return };
+    let Some(site) = Site::start(&format!("--set proa.encrypt=true --tang {TANG} --image media/../proa.img"))
+    else {
+        return;
+    };
     let (operator, tang) = (&site.operator, Server::tang(&site));
     // The machines start with a newer release, so that the failure can also interrupt a rollback.
     make_slot(&image_dir(), "1000.0.1", None, &operator.home.join("slot"));

@@ -10,6 +10,7 @@ use crate::unattended::site::Site;
 fn tang_unlocks_the_disk_and_the_console_does_while_it_is_down() {
     let Some(site) = Site::start(&format!("--size 1 --tang {TANG}")) else { return };
     let operator = &site.operator;
+    operator.run("grep proa.encrypt=tang prod/user-data");
     // Only the user data tells the address, and it is in a file that is later inside the locked disk.
     let network = r"[Match]\nName=eth0\n[Network]\nAddress=10.99.0.1/24\n";
     operator.write(
