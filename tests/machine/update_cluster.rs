@@ -233,7 +233,7 @@ fn a_bad_release_restarts_one_machine_of_three() {
         return;
     }
     let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let bad: Vec<(String, &str)> = bad_releases("unit-dead,init-hang")
+    let bad: Vec<(String, &str)> = bad_releases("containers-dead,init-hang")
         .into_iter()
         .enumerate()
         .map(|(number, name)| (version(number + 1), name))

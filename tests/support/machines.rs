@@ -9,7 +9,7 @@ pub use crate::emulated::TIMEOUT as PATIENCE;
 use crate::{emulated::Emulated, prerequisites::image_dir, publisher::Publisher};
 
 /// The releases of tests/releases that no machine may keep.
-pub const BAD_RELEASES: [&str; 8] = [
+pub const BAD_RELEASES: [&str; 9] = [
     "kernel-crash",
     "kernel-hang",
     "kernel-invalid",
@@ -18,6 +18,7 @@ pub const BAD_RELEASES: [&str; 8] = [
     "init-hang",
     "store-dead",
     "unit-dead",
+    "containers-dead",
 ];
 
 /// The bad releases that `PROA_BAD_RELEASES` selects, or else `usual`: a comma-separated list of

@@ -15,6 +15,7 @@ use proa_update_model::{
 use zbus::Connection;
 
 use crate::{
+    baseline::Comparison,
     daemon::{Updater, now_unix_s},
     error::Error,
     install, state, systemd, watchdog,
@@ -34,15 +35,21 @@ const LOG_TAIL_CHARACTERS: usize = 4000;
 
 impl Updater {
     /// Watches until this boot is good, and marks it so; reboots the machine when
-    /// its time is over.
-    pub(crate) async fn prove(&mut self) -> Result<(), Error> {
+    /// its time is over. A first boot has no update to compare.
+    pub(crate) async fn prove(&mut self, update: Option<&Installed>) -> Result<(), Error> {
         self.is_on_trial = true;
         let rules = Rules { good_after: self.config.good_after, deadline: self.config.boot_deadline };
         let mut watch = Watch::default();
         let mut bus = None;
         let mut noted = String::new();
+        let mut comparison = update.map(|it| Comparison::new(it.baseline.clone()));
         loop {
-            let missing = self.missing(&mut bus).await;
+            let mut missing = self.missing(&mut bus).await;
+            if let (true, Some(comparison), Some(bus)) = (missing.is_empty(), &mut comparison, &bus) {
+                let regressions = comparison.regressions(bus, &self.config).await;
+                missing =
+                    regressions.unwrap_or_else(|error| vec![format!("systemd is not responding: {error}")]);
+            }
             match watch.see(rules, &Observation { at: since_boot(), missing: missing.clone() }) {
                 Verdict::Good => {
                     install::mark_good(&*self.medium, &self.disk, self.record.slot)?;

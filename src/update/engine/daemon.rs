@@ -206,6 +206,11 @@ impl Updater {
                     // What others tell of a release that waits here is worth as much.
                     if matches!(state, State::NeedReboot(_)) {
                         state = self.drive(state, Event::LookDue).await;
+                        if let Some(baseline) = self.kept.installed.as_mut().and_then(|it| it.baseline.as_mut())
+                            && crate::baseline::refresh(&self.config, baseline).await
+                        {
+                            self.keep_or_tell();
+                        }
                     }
                     tell = Instant::now() + TELL_EVERY;
                 }
@@ -272,7 +277,7 @@ impl Updater {
                 wait = RESUME_AFTER;
             }
             engine::Start::Prove(installed) => {
-                self.prove().await?;
+                self.prove(installed.as_ref()).await?;
                 self.came_up(installed);
             }
             engine::Start::CameUp(installed) => self.came_up(Some(installed)),

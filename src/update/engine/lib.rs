@@ -6,6 +6,7 @@
 //!
 //! Updates are trusted by signature, not by TLS. Ed25519 signs the release metadata, and RSA signs the payload.
 
+mod baseline;
 mod boot;
 pub mod bus;
 pub mod client;

@@ -324,6 +324,8 @@ pub struct Config {
     pub stall_after: Duration,
     /// Units that a good boot has active, the target first.
     pub health_units: Vec<String>,
+    /// fleetd's socket.
+    pub fleet: Option<PathBuf>,
     /// How long all is well before a boot is good.
     pub good_after: Duration,
     /// When a boot that is not well is given up, from the kernel's start.
@@ -400,6 +402,7 @@ impl Config {
             },
             stall_after: settings.duration("stall-after"),
             health_units,
+            fleet: some_path("fleet"),
             good_after: settings.duration("good-after"),
             boot_deadline: settings.duration("boot-deadline"),
             endpoints,

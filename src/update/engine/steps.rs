@@ -292,6 +292,7 @@ impl Updater {
     async fn activate(&mut self, state: &State) -> Result<Event, Error> {
         let target = state.target().expect("something is being installed");
         let sealed = self.sealed.take().expect("it was sealed");
+        let baseline = crate::baseline::take(&self.config).await;
         let installed = Installed {
             version: target.version.clone(),
             root_hash: target.root_hash,
@@ -300,6 +301,7 @@ impl Updater {
             boot_id: self.boot_id.clone(),
             is_active: false,
             is_tried_again: false,
+            baseline,
         };
         // First who it is, then the flags: a boot must never meet an unknown slot.
         self.kept.installed = Some(installed.clone());

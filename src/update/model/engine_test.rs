@@ -199,6 +199,7 @@ fn installed(is_active: bool) -> Installed {
         boot_id: "boot-1".to_owned(),
         is_active,
         is_tried_again: false,
+        baseline: None,
     }
 }
 

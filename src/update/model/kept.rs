@@ -10,7 +10,7 @@ use proa_base::cluster_version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::omaha::{Event, EventResult, EventType, REASON_CHARACTERS_MAX};
-use crate::{failure::Failures, hash::Sha256, metadata::KeySet, payload::Checkpoint};
+use crate::{baseline::Baseline, failure::Failures, hash::Sha256, metadata::KeySet, payload::Checkpoint};
 
 /// Most bytes of the file: 32 failures of 512 characters are 20 KiB.
 pub const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -82,6 +82,9 @@ pub struct Installed {
     /// against it.
     #[serde(default)]
     pub is_tried_again: bool,
+    /// What worked before the reboot, if that is known.
+    #[serde(default)]
+    pub baseline: Option<Baseline>,
 }
 
 /// A person's decision that the other slot boots next.

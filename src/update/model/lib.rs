@@ -7,6 +7,7 @@
 //!    flush of the disk's cache.
 //! 3. Boot an unproven slot only after the plan that spends its try succeeded.
 
+pub mod baseline;
 pub mod boot_record;
 pub mod engine;
 pub mod error_code;

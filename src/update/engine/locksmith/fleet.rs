@@ -1,11 +1,11 @@
-//! This machine's cordon, asked of and set through the cluster init's API.
+//! This machine's cordon and units, asked of and set through the cluster init's API.
 
 use std::path::Path;
 
 use http::Method;
 use proa_etcd_api::url::{Address, Url};
 use proa_transport::web::ask::{Answer, Place, ask};
-use proa_update_model::{reboot::disruption::Disruption, reboot::gate::Drain};
+use proa_update_model::{baseline::Placement, reboot::disruption::Disruption, reboot::gate::Drain};
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -130,15 +130,43 @@ pub async fn lift(socket: &Path) -> Result<(), Error> {
             put(socket, &persons).await
         }
         Some(cordon) if cordon.by == BY => {
-            let answer = send(socket, Method::DELETE, String::new()).await?;
+            let answer = send(socket, Method::DELETE, PATH, String::new()).await?;
             accept(&answer).map(drop)
         }
         Some(_) | None => Ok(()),
     }
 }
 
+/// The scheduler's wish for a unit, as seen from `machine`.
+///
+/// # Errors
+/// fleetd does not respond.
+pub async fn placement(socket: &Path, unit: &str, machine: &str) -> Result<Placement, Error> {
+    /// Source: `src/fleet/model/api.rs`.
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "camelCase")]
+    struct Unit {
+        desired_state: String,
+        #[serde(rename = "machineID")]
+        machine_id: String,
+    }
+    let path = format!("/fleet/v1/units/{}", unit.replace('\\', "%5C"));
+    let answer = send(socket, Method::GET, &path, String::new()).await?;
+    // fleet's rules for names are stricter than systemd's.
+    if matches!(answer.status, 400 | 404) {
+        return Ok(Placement::Unknown);
+    }
+    let unit: Unit =
+        serde_json::from_slice(accept(&answer)?).map_err(|error| Error::Fleet(error.to_string()))?;
+    Ok(match (unit.desired_state.as_str(), unit.machine_id.as_str()) {
+        ("launched", "") => Placement::Unknown,
+        ("launched", id) if id == machine => Placement::Here,
+        _ => Placement::Elsewhere,
+    })
+}
+
 async fn get(socket: &Path) -> Result<Option<Cordon>, Error> {
-    let answer = send(socket, Method::GET, String::new()).await?;
+    let answer = send(socket, Method::GET, PATH, String::new()).await?;
     if answer.status == 404 {
         return Ok(None);
     }
@@ -148,13 +176,13 @@ async fn get(socket: &Path) -> Result<Option<Cordon>, Error> {
 
 async fn put(socket: &Path, cordon: &Cordon) -> Result<(), Error> {
     let body = serde_json::to_string(cordon).expect("a cordon becomes JSON");
-    let answer = send(socket, Method::PUT, body).await?;
+    let answer = send(socket, Method::PUT, PATH, body).await?;
     accept(&answer).map(drop)
 }
 
-async fn send(socket: &Path, method: Method, body: String) -> Result<Answer, Error> {
+async fn send(socket: &Path, method: Method, path: &str, body: String) -> Result<Answer, Error> {
     let place = Place { url: Url { encrypted: false, address: Address::Unix(socket.to_owned()) }, tls: None };
-    ask(&place, method, PATH, "application/json", body).await.map_err(|error| Error::Fleet(error.to_string()))
+    ask(&place, method, path, "application/json", body).await.map_err(|error| Error::Fleet(error.to_string()))
 }
 
 fn accept(answer: &Answer) -> Result<&[u8], Error> {

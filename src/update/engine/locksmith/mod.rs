@@ -11,7 +11,7 @@
 pub mod command;
 pub mod config;
 mod daemon;
-mod fleet;
+pub(crate) mod fleet;
 mod fleetlock;
 mod machine;
 mod members;
