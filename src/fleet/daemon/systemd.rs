@@ -14,7 +14,7 @@ use std::{
 use futures_util::StreamExt;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::UnixStream, sync::Notify, task::JoinHandle};
-use zbus::{Connection, MatchRule, MessageStream, connection::Builder, message::Type};
+use zbus::{Connection, DBusError as _, MatchRule, MessageStream, connection::Builder, message::Type};
 
 use crate::private;
 
@@ -236,8 +236,7 @@ impl Systemd {
         let lost = |source: zbus::Error| Error::Unavailable { bus: bus.clone(), source: Box::new(source) };
         match sent {
             Ok(reply) => reply.body().deserialize().map_err(lost),
-            Err(zbus::Error::MethodError(name, text, _)) if !is_bus_trouble(name.as_str()) => {
-                let text = text.unwrap_or_else(|| name.to_string());
+            Err(error) if let Some(text) = refusal(&error) => {
                 Err(Error::Refused { call: method, subject: subject.to_owned(), text })
             }
             Err(error) => {
@@ -343,10 +342,18 @@ fn timed_out() -> zbus::Error {
     std::io::Error::from(std::io::ErrorKind::TimedOut).into()
 }
 
-/// An error of the bus itself means that the manager is away, not that it refuses.
-fn is_bus_trouble(name: &str) -> bool {
-    let trouble = ["NoReply", "Disconnected", "ServiceUnknown", "NameHasNoOwner", "TimedOut", "Timeout"];
-    name.strip_prefix("org.freedesktop.DBus.Error.").is_some_and(|rest| trouble.contains(&rest))
+/// The manager's reason for refusing a call. An error of the bus itself means that the manager is away.
+fn refusal(error: &zbus::Error) -> Option<String> {
+    use zbus::fdo::Error::{Disconnected, NameHasNoOwner, NoReply, ServiceUnknown, TimedOut, Timeout};
+    match error {
+        zbus::Error::MethodError(name, text, _) => Some(text.clone().unwrap_or_else(|| name.to_string())),
+        zbus::Error::FDO(standard) => match **standard {
+            NoReply(_) | Disconnected(_) | ServiceUnknown(_) | NameHasNoOwner(_) | TimedOut(_)
+            | Timeout(_) => None,
+            _ => Some(standard.description().unwrap_or_default().to_owned()),
+        },
+        _ => None,
+    }
 }
 
 /// A private connection has one far end and no names.

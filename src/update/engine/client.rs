@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::StreamExt as _;
-use zbus::{Connection, DynamicType, MatchRule, MessageStream, message::Type};
+use zbus::{Connection, DBusError as _, DynamicType, MatchRule, MessageStream, fdo, message::Type};
 
 use crate::{
     bus::{INTERFACE, NAME, PATH, Wire},
@@ -47,15 +47,16 @@ pub enum ClientError {
 impl From<zbus::Error> for ClientError {
     fn from(error: zbus::Error) -> Self {
         match error {
-            zbus::Error::MethodError(name, text, _) => match name.as_str() {
-                "org.freedesktop.DBus.Error.ServiceUnknown" | "org.freedesktop.DBus.Error.NameHasNoOwner" => {
-                    Self::NotRunning
-                }
-                "org.freedesktop.DBus.Error.AccessDenied" => Self::NotAllowed,
+            zbus::Error::FDO(ref standard) => match **standard {
+                fdo::Error::ServiceUnknown(_) | fdo::Error::NameHasNoOwner(_) => Self::NotRunning,
+                fdo::Error::AccessDenied(_) => Self::NotAllowed,
                 // The bus says it of an owner that ended before it answered.
-                "org.freedesktop.DBus.Error.NoReply" => Self::Silent,
-                other => Self::Refused(text.unwrap_or_else(|| other.to_owned())),
+                fdo::Error::NoReply(_) => Self::Silent,
+                _ => Self::Refused(standard.description().unwrap_or_default().to_owned()),
             },
+            zbus::Error::MethodError(name, text, _) => {
+                Self::Refused(text.unwrap_or_else(|| name.to_string()))
+            }
             zbus::Error::InputOutput(error) if error.kind() == std::io::ErrorKind::TimedOut => Self::Silent,
             zbus::Error::InputOutput(_) => Self::Lost,
             error => Self::Bus(error),
