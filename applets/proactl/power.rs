@@ -40,13 +40,16 @@ pub struct Poweroff {
     yes: bool,
 }
 
-/// Remove a machine from the cluster, erase its disk and power it off.
+/// Remove a machine from the cluster, erase its disks and power it off.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "retire")]
 pub struct Retire {
     /// volume on the machine whose data may be destroyed
     #[argh(option, arg_name = "volume")]
     discard: Vec<String>,
+    /// mount point or device of a data disk that is not to be erased
+    #[argh(option, arg_name = "disk")]
+    keep_disk: Vec<String>,
     /// new file for the cluster key that replaces the one on an unreachable machine (default: key-without-ID.txt)
     #[argh(option, arg_name = "file")]
     key_file: Option<PathBuf>,
@@ -88,7 +91,7 @@ impl Retire {
             &cluster,
             &machines[0],
             shutdown(self.force),
-            &self.discard,
+            power::Disposal { discarded: &self.discard, kept_disks: &self.keep_disk },
             (!self.keep_key).then_some(&*key_file),
             consent(self.dry_run, self.yes),
         )

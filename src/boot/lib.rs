@@ -15,6 +15,7 @@ mod command_line;
 pub mod config_trial;
 pub mod console;
 mod cpio;
+pub mod data_disks;
 mod directories;
 mod disk_list;
 mod disks;

@@ -15,9 +15,10 @@ use proa_update_model::layout;
 use crate::disks::{SYS_BLOCK, device};
 use crate::encryption::HEADER_BYTES;
 use crate::error::{StartError, cannot};
-use crate::{console, mounts::in_new_root, sys, watchdog};
+use crate::{console, data_disks, mounts::in_new_root, sys, watchdog};
 
-/// The request. It names the state partition, so that a copy on another disk has no effect.
+/// The request. It names the state partition, so that a copy on another disk has no effect. Each further line
+/// has the UUID of a data disk.
 pub const REQUEST_FILE: &str = "/boot/wipe.txt";
 /// The protective MBR, the GPT header and its entries, with sectors of up to 4096 bytes.
 const TABLE_BYTES: usize = 32 << 10;
@@ -26,20 +27,20 @@ const TABLE_BYTES: usize = 32 << 10;
 ///
 /// # Errors
 /// The machine has no such disk.
-pub fn request() -> Result<String, Box<dyn std::error::Error>> {
+pub fn request(data_disks: &[&str]) -> Result<String, Box<dyn std::error::Error>> {
     let record: BootRecord = serde_json::from_slice(&fs::read(RECORD_PATH)?)?;
     let slots = Slots::find(Disk::open_known(record.disk.as_ref(), Path::new(SYS_BLOCK))?)?;
     let slots = slots.filter(|slots| slots.boot_partition().is_some());
-    Ok(slots
-        .and_then(|slots| slots.state())
-        .ok_or("the disk has no boot or state partition")?
-        .guid
-        .to_string())
+    let state = slots.and_then(|slots| slots.state()).ok_or("the disk has no boot or state partition")?;
+    Ok([&[&*state.guid.to_string()], data_disks].concat().join("\n"))
+}
+
+fn read_request() -> String {
+    fs::read_to_string(in_new_root(REQUEST_FILE)).unwrap_or_default()
 }
 
 pub(crate) fn is_requested(slots: &Slots) -> bool {
-    let request = fs::read_to_string(in_new_root(REQUEST_FILE)).ok();
-    request.zip(slots.state()).is_some_and(|(request, state)| request == state.guid.to_string())
+    slots.state().is_some_and(|state| read_request().lines().next() == Some(&state.guid.to_string()))
 }
 
 /// Zeroes everything except the slots, which hold only public releases, and ciphertext. Then it powers off.
@@ -47,6 +48,10 @@ pub(crate) fn run(slots: &Slots) -> Result<Infallible, StartError> {
     console::say("this machine was retired: erasing its disk");
     // A large disk takes hours. If the watchdog fires even so, the wipe starts again.
     let _ = watchdog::disarm();
+    // A broken data disk must not leave the cluster key on the system disk.
+    if let Err(error) = data_disks::erase(&Vec::from_iter(read_request().lines().skip(1))) {
+        console::say(format_args!("cannot erase the data disks: {error}"));
+    }
     sys::unmount(&in_new_root("boot")).map_err(cannot("unmount the boot partition"))?;
     for partition in [slots.state(), slots.boot_partition()].into_iter().flatten() {
         let has_only_ciphertext = partition.type_guid == layout::ENCRYPTED_STATE_TYPE

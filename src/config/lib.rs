@@ -2,6 +2,7 @@
 
 pub mod boot_parameters;
 pub mod change;
+pub mod data_disk;
 pub mod encryption;
 pub mod key_parameter;
 pub mod redact;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use proa_admin_model::{quorum::Members, retirement, routes};
+use proa_admin_model::{quorum::Members, retirement, retirement::DataDisks, routes};
 use proa_fleet_model::cordon::Cordon;
 use proa_machine_api::status::{Status, reachable, unreachable};
 use proa_machine_api::{About, Code, Result, inventory::Machine, task::Task};
@@ -181,21 +181,35 @@ pub async fn power_off(
     Ok(())
 }
 
+/// The operator's choices for the data of a machine that is retired.
+pub struct Disposal<'a> {
+    /// The volumes that may be lost.
+    pub discarded: &'a [String],
+    /// The mount points or devices of the data disks that are not erased.
+    pub kept_disks: &'a [String],
+}
+
 /// The data that erasing a machine destroys, as lines of a plan.
-async fn losses(cluster: &Cluster, machine: &Machine, discarded: &[String]) -> Result<Vec<String>> {
+async fn losses(
+    cluster: &Cluster,
+    machine: &Machine,
+    disks: &DataDisks,
+    discarded: &[String],
+) -> Result<Vec<String>> {
     let (name, mut listed) = (&machine.name, proa_volume_operations_client::list(cluster).await?);
     listed.retain(|it| it.machine.to_string() == machine.id);
     let disk = cluster.on(machine).get(routes::DISK, "").await?;
     if !disk.jobs.is_empty() {
         return Err(format!("{name} takes part in a volume operation; see proactl volume status").into());
     }
-    let mut plan = retirement::losses(&listed, &disk, discarded).map_err(|kept| {
+    let mut plan = retirement::losses(&listed, &disk, disks, discarded).map_err(|kept| {
         format!("{name} has the data of {}; for each, run proactl volume move {1} --to MACHINE, or pass --discard {1}", kept.join(", "), kept[0])
     })?;
     let trash = proa_volume_operations_client::trash::list(cluster, std::slice::from_ref(machine)).await;
-    plan.extend(trash.iter().map(|(_, it)| {
+    plan.extend(trash.iter().filter(|(_, it)| !disks.spares(it.directory.as_ref())).map(|(_, it)| {
         format!("Destroy the copy of {} in the trash.", proa_volume_operations_client::trash::name(it))
     }));
+    plan.extend(disks.plan());
     Ok(plan)
 }
 
@@ -208,7 +222,7 @@ pub async fn retire(
     cluster: &Cluster,
     machine: &Machine,
     shutdown: Shutdown,
-    discarded: &[String],
+    Disposal { discarded, kept_disks }: Disposal<'_>,
     new_key: Option<&Path>,
     consent: Consent,
 ) -> Result {
@@ -233,7 +247,18 @@ pub async fn retire(
         )
         .into());
     }
-    let mut plan = if own.is_empty() { Vec::new() } else { losses(cluster, machine, discarded).await? };
+    let (mut plan, mut disks) = (Vec::new(), DataDisks::default());
+    if !own.is_empty() {
+        match cluster.on(machine).get(routes::DATA_DISKS, "").await {
+            Err(error) if error.code == Code::NotFound => {
+                plan.push(format!(
+                    "Leave all data disks and their files as they are: {name} is too old to erase them."
+                ));
+            }
+            mounts => disks = DataDisks::new(mounts?, kept_disks).about(name)?,
+        }
+        plan.extend(losses(cluster, machine, &disks, discarded).await?);
+    }
     plan.push(match own.is_empty() {
         true => format!("Remove {name} from the cluster, and refuse it from now on. It is unreachable, so its disk is NOT erased, and keeps the cluster key."),
         false => format!("Remove {name} ({}) from the cluster, ERASE ITS DISK and power it off.", machine.address),
@@ -264,13 +289,14 @@ pub async fn retire(
     }
     // A deploy or a move may have put data there meanwhile.
     if !own.is_empty() {
-        losses(cluster, machine, discarded).await?;
+        losses(cluster, machine, &disks, discarded).await?;
     }
     if let Some((other, member)) = other.zip(machine.member.as_ref()) {
         retry(Duration::from_secs(20), || other.call(routes::REMOVE_MEMBER, member, &())).await?;
     }
     if !own.is_empty() {
-        cluster.on(machine).call(routes::WIPE, &machine.id, &()).await?;
+        let path = disks.erased.iter().fold(machine.id.clone(), |path, uuid| format!("{path}/{uuid}"));
+        cluster.on(machine).call(routes::WIPE, &path, &()).await?;
         say(format!("{name}: erasing its disk; it powers off when that is complete"));
     }
     if let Some(other) = other {

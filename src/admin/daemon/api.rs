@@ -132,6 +132,7 @@ async fn handle(
         REMOVE_MEMBER(()) => retire::remove_member(daemon, object).await?,
         FORGET(()) => retire::forget(daemon, object).await?,
         READMIT(()) => retire::readmit(daemon, object).await?,
+        DATA_DISKS(()) => retire::data_disks().await?,
         WIPE(()) => retire::wipe(daemon, object).await?,
         VERIFY_RELEASE(envelope) => updates::verify(daemon, &envelope).about("the machines would refuse this release")?,
         SYNC_PACKAGES(()) => updates::sync_now(daemon).await?,

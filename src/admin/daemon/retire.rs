@@ -1,5 +1,6 @@
 //! Removal of a machine from the cluster.
 
+use proa_admin_model::data_disk::DataMount;
 use proa_base::{ids::MachineId, utc::now_unix_s};
 use proa_boot::{config_trial::write_file, wipe};
 use proa_etcd_api::etcdserverpb::{DeleteRangeRequest, MemberListRequest, MemberRemoveRequest, RangeRequest};
@@ -76,13 +77,25 @@ async fn leave_network(client: &Client, id: &str) -> Result {
     Ok(())
 }
 
-/// Reboots into `/init`, which erases the disk.
-pub async fn wipe(daemon: &Daemon, id: &str) -> Result {
-    if id != machine_id() {
-        return Err(Error::new(Code::Invalid, "the path must end with this machine's ID"));
+/// The file systems that are not on the system disk.
+pub async fn data_disks() -> Result<Vec<DataMount>> {
+    blocking(|| Ok(proa_boot::data_disks::list())).await
+}
+
+/// Reboots into `/init`, which erases the disks. `path` has the machine's ID, and then the UUID of each data disk.
+pub async fn wipe(daemon: &Daemon, path: &str) -> Result {
+    let mut parts = path.split('/');
+    if parts.next() != Some(&*machine_id()) {
+        return Err(Error::new(Code::Invalid, "the path must have this machine's ID"));
+    }
+    let (uuids, present) = (Vec::from_iter(parts), data_disks().await?);
+    if let Some(uuid) =
+        uuids.iter().find(|uuid| present.iter().flat_map(|it| &it.uuids).all(|it| it != *uuid))
+    {
+        return Err(Error::new(Code::Conflict, format!("this machine has no data disk {uuid:?}")));
     }
     let _changing = daemon.changing.lock().await;
-    let request = private_file(wipe::request().about("cannot find the boot disk")?);
+    let request = private_file(wipe::request(&uuids).about("cannot find the boot disk")?);
     // The release that erases the disk must be one that is known to boot.
     if status::update(daemon).await.state == NEEDS_REBOOT {
         output(&["update_engine_client", "-reset_status"]).await?;

@@ -12,7 +12,7 @@ pub mod retirement;
 pub mod rotation;
 pub mod routes;
 
-pub use proa_config::{change as config, encryption, key_parameter::holds_key, redact};
+pub use proa_config::{change as config, data_disk, encryption, key_parameter::holds_key, redact};
 
 /// The address at which a machine's updater reaches the cluster's own update server.
 pub const UPDATE_ADDRESS: &str = "127.0.0.1:2388";

@@ -7,6 +7,7 @@ use proa_machine_api::route::{Definition, Json, Stream};
 use proa_machine_api::status::Checks;
 
 use crate::config::{Apply, Change, Entry, Plan};
+use crate::data_disk::DataMount;
 use crate::logs::{AuditEntry, Query};
 use crate::{alerts, keys, recovery};
 
@@ -34,6 +35,7 @@ proa_machine_api::routes! {
     REMOVE_MEMBER  "DELETE" "/v1/members/"        Operator "remove member"          ()                      => Json<()>,
     FORGET         "DELETE" "/v1/machines/"       Operator "remove machine"         ()                      => Json<()>,
     READMIT        "DELETE" "/v1/retired/"        Operator "readmit machine"        ()                      => Json<()>,
+    DATA_DISKS     "GET"    "/v1/data-disks"      Operator "list data disks"        ()                      => Json<Vec<DataMount>>,
     WIPE           "POST"   "/v1/wipe/"           Operator "wipe machine"           ()                      => Json<()>,
     VERIFY_RELEASE "POST"   "/v1/releases/verify" Operator "verify release"         Json<String>            => Json<()>,
     SYNC_PACKAGES  "POST"   "/v1/packages/sync"   Operator "replicate packages"     ()                      => Json<()>,

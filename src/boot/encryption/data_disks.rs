@@ -25,6 +25,14 @@ pub fn list() -> Vec<(String, String)> {
     disks
 }
 
+/// The devices in `/dev/mapper` of those that are unlocked.
+pub fn mappings() -> impl Iterator<Item = String> {
+    list()
+        .into_iter()
+        .filter(|(name, uuid)| is_open(uuid, name))
+        .map(|(name, _)| format!("/dev/mapper/{name}"))
+}
+
 /// The disk with this UUID, if it is present.
 pub fn find(uuid: &str) -> Option<Volume> {
     Some(Volume(Path::new("/dev/disk/by-uuid").join(uuid).canonicalize().ok()?.display().to_string()))

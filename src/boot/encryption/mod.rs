@@ -27,6 +27,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 pub use boot_secrets::remove_boot_secrets;
+pub(crate) use data_disks::mappings as data_disk_mappings;
 pub use data_disks::{attach_data_disk, format_data_disk, unlock_data_disk};
 pub use network_record::{Fallback, has_network_record, request, save_network};
 pub(crate) use startup::state_device;

@@ -37,14 +37,21 @@ fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
     drop(host);
     assert!(opens(&site, 1, "new-key.txt") && !opens(&site, 1, "prod/key.txt"));
 
-    let host = Host::power_on(&site, 1, true, "");
+    operator.run("for disk in plain kept; do mkdir $disk; echo old-$disk >$disk/file; mkfs.ext4 -qd $disk 1.$disk 8M; done");
+    let drives = ["plain", "kept"].map(|it| format!("-drive file=HOME/1.{it},format=raw,if=virtio"));
+    let host = Host::power_on(&site, 1, true, &drives.join(" "));
     host.hear("init: unlocked /var with the TPM");
     wait_until_healthy(&site);
     operator.expect(&on_machine("cryptsetup luksDump /dev/vda9 | grep -c \": luks2$\""), "3");
-    operator.run("proactl retire -m 10.99.0.1 --yes --discard db");
+    operator
+        .run(&on_machine("mkdir /srv/plain /srv/kept; mount /dev/vdc /srv/plain; mount /dev/vdd /srv/kept"));
+    let retire = "proactl retire -m 10.99.0.1 --yes --discard db --keep-disk";
+    operator.expect_error(&format!("{retire} /srv/keep"), "has no data disk /srv/keep");
+    operator.expect(&format!("{retire} /srv/kept"), "ERASE THE DATA DISK /dev/vdc (/srv/plain)");
     host.hear("erasing its disk");
     let start = std::time::Instant::now();
     host.hear("the disk is erased");
     println!("erased in {:.1?}", start.elapsed());
     operator.run(&format!("cmp -i {}M:0 -n 16M 1.disk /dev/zero", super::STATE_MIB));
+    operator.run("cmp -n 16M 1.data /dev/zero; cmp -n 8M 1.plain /dev/zero; grep -qa old-kept 1.kept");
 }

@@ -244,7 +244,9 @@ impl Desk {
                 world.hosts[&number].scan(&Default::default()),
             );
             volumes.retain(|it| it.machine == machine(number));
-            retirement::losses(&volumes, &disk, &[]).ok().filter(|_| disk.jobs.is_empty())?;
+            retirement::losses(&volumes, &disk, &Default::default(), &[])
+                .ok()
+                .filter(|_| disk.jobs.is_empty())?;
             world
                 .host(number)
                 .data
