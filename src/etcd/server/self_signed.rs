@@ -72,7 +72,7 @@ fn sign(hosts: &[String], validity: Duration) -> Result<(String, String), TlsErr
     // A peer whose clock is a little behind takes it too.
     params.not_before = (now - DAY).into();
     params.not_after = (now + validity).into();
-    let key = KeyPair::generate().map_err(bad)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(bad)?;
     let certificate = params.self_signed(&key).map_err(bad)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }

@@ -27,15 +27,13 @@ pub(super) enum P521 {
 }
 
 impl P521 {
-    /// The hash as a number on the curve. Source: FIPS 186-5, section 6.4: it has fewer bits
-    /// than the curve, so it is taken as it is.
-    fn hash(self, message: &[u8]) -> [u8; NUMBER_BYTES] {
-        let hash = match self {
+    /// The hash of a message. It must not be padded: ECDSA would take only its leftmost 521 bits.
+    fn hash(self, message: &[u8]) -> Vec<u8> {
+        match self {
             Self::Sha256 => Sha256::digest(message).to_vec(),
             Self::Sha384 => Sha384::digest(message).to_vec(),
             Self::Sha512 => Sha512::digest(message).to_vec(),
-        };
-        padded(&hash).expect("a hash is shorter")
+        }
     }
 }
 

@@ -385,7 +385,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_taken_for_the_key_in_it() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate =
             rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap().self_signed(&key).unwrap();
         let (public, private) = (certificate.pem(), key.serialize_pem());

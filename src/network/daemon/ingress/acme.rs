@@ -14,6 +14,7 @@ use proa_fleet_model::service::container::SecretBytes;
 use proa_fleet_model::service::records::{SecretId, SecretRecord};
 use proa_fleet_model::txn::Op;
 use proa_fleet_registry::certificates::{CertificateStore, Error, parse, renewal_id};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -218,7 +219,12 @@ async fn complete(
             failed.refresh().await?.challenges.iter().find_map(|it| it.error.as_ref()?.detail.clone());
         return Err(format!("validation on port 80 failed: {}", cause.unwrap_or_default()).into());
     }
-    let key = order.finalize().await?;
+    // `Order::finalize` would choose P-384, whose signatures make each TLS handshake several times as expensive.
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let mut request = CertificateParams::new([host.to_owned()])?;
+    request.distinguished_name = DistinguishedName::new();
+    order.finalize_csr(request.serialize_request(&pair)?.der()).await?;
+    let key = pair.serialize_pem();
     let (certificate, pem) = parse((order.poll_certificate(&POLLING).await? + &key).as_bytes())?;
     if !certificate.names.contains(host) {
         return Err("the CA has issued a certificate for another name".into());
