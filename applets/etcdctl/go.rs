@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use unicode_general_category::get_general_category;
+
 /// Bytes as Go's `%q` shows them: in double quotes, what cannot be printed escaped.
 ///
 /// Source: Go's `strconv.Quote`.
@@ -40,9 +42,7 @@ fn quote_char(out: &mut String, c: char) {
 /// Whether a character shows: letters, marks, numbers, punctuation, symbols
 /// and the one ASCII space, as Go's `unicode.IsPrint` has it.
 fn is_printable(c: char) -> bool {
-    // Behind another character a combining mark is not escaped by Rust either.
-    let text = format!("x{c}");
-    text.escape_debug().eq(text.chars())
+    c == ' ' || get_general_category(c).abbreviation().starts_with(['L', 'M', 'N', 'P', 'S'])
 }
 
 /// A list as `%v` shows a `[]string`.
