@@ -250,7 +250,7 @@ pub async fn retire(
     let (mut plan, mut disks) = (Vec::new(), DataDisks::default());
     if !own.is_empty() {
         match cluster.on(machine).get(routes::DATA_DISKS, "").await {
-            Err(error) if error.code == Code::NotFound => {
+            Err(error) if error.code == Code::UnknownRoute => {
                 plan.push(format!(
                     "Leave all data disks and their files as they are: {name} is too old to erase them."
                 ));
@@ -300,6 +300,14 @@ pub async fn retire(
         say(format!("{name}: erasing its disk; it powers off when that is complete"));
     }
     if let Some(other) = other {
+        let refuse = || async {
+            match other.call(routes::REFUSE, &machine.id, &()).await {
+                // Version 0.2 refuses no machine.
+                Err(error) if error.code == Code::UnknownRoute => Ok(()),
+                result => result,
+            }
+        };
+        retry(SETTLE_TIMEOUT, refuse).await?;
         retry(SETTLE_TIMEOUT, || other.call(routes::FORGET, &machine.id, &())).await?;
         // A volume that a service still needs keeps its record, so that the service waits for an import.
         let is_obsolete = |it: &&Volume| {

@@ -131,6 +131,7 @@ async fn handle(
         SHARE_ALERTS(ledger) => alerts::share(ledger).await,
         REMOVE_MEMBER(()) => retire::remove_member(daemon, object).await?,
         FORGET(()) => retire::forget(daemon, object).await?,
+        REFUSE(()) => retire::refuse(daemon, object).await?,
         READMIT(()) => retire::readmit(daemon, object).await?,
         DATA_DISKS(()) => retire::data_disks().await?,
         WIPE(()) => retire::wipe(daemon, object).await?,

@@ -40,18 +40,26 @@ pub async fn readmit(daemon: &Daemon, id: &str) -> Result {
     Ok(())
 }
 
-/// Refuses a machine from now on, and deletes its records. Its fleet registration stays until its lease expires,
-/// because the lease is what keeps a partitioned machine's units from running twice.
-pub async fn forget(daemon: &Daemon, id: &str) -> Result {
+/// The ID of a machine that has left fleet. Its registration stays until its lease expires, because the lease is
+/// what keeps a partitioned machine's units from running twice.
+async fn departed(daemon: &Daemon, id: &str) -> Result<MachineId> {
     let id = id.parse().about("invalid machine ID")?;
-    let registry = &daemon.fleet()?.registry;
-    if registry.get(&Key::Machine(id)).await?.is_some() {
+    if daemon.fleet()?.registry.get(&Key::Machine(id)).await?.is_some() {
         return Err(Error::new(Code::Conflict, "the machine is still registered with fleet; power it off"));
     }
-    daemon
-        .client()?
-        .commit(Vec::new(), vec![txn::put(revocation_key(id), now_unix_s().to_string(), 0)])
-        .await?;
+    Ok(id)
+}
+
+/// Refuses a machine's connections from now on.
+pub async fn refuse(daemon: &Daemon, id: &str) -> Result {
+    let key = revocation_key(departed(daemon, id).await?);
+    daemon.client()?.commit(Vec::new(), vec![txn::put(key, now_unix_s().to_string(), 0)]).await?;
+    Ok(())
+}
+
+/// Deletes a machine's records. Unless it is refused too, it registers again when it returns.
+pub async fn forget(daemon: &Daemon, id: &str) -> Result {
+    let (id, registry) = (departed(daemon, id).await?, &daemon.fleet()?.registry);
     let ops = [Key::Cordon(id), Key::Metadata(id), CatalogKey::Disk(id).into()]
         .map(|key| Op::Delete { key: key.to_string() })
         .into();

@@ -34,6 +34,7 @@ proa_machine_api::routes! {
     SHARE_ALERTS   "POST"   "/v1/alerts/ledger"   Operator "share alerts"           Json<alerts::Ledger>    => Json<alerts::State>,
     REMOVE_MEMBER  "DELETE" "/v1/members/"        Operator "remove member"          ()                      => Json<()>,
     FORGET         "DELETE" "/v1/machines/"       Operator "remove machine"         ()                      => Json<()>,
+    REFUSE         "PUT"    "/v1/retired/"        Operator "refuse machine"         ()                      => Json<()>,
     READMIT        "DELETE" "/v1/retired/"        Operator "readmit machine"        ()                      => Json<()>,
     DATA_DISKS     "GET"    "/v1/data-disks"      Operator "list data disks"        ()                      => Json<Vec<DataMount>>,
     WIPE           "POST"   "/v1/wipe/"           Operator "wipe machine"           ()                      => Json<()>,
