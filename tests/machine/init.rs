@@ -59,7 +59,11 @@ fn it_refuses_a_truncated_image() {
     for (command, error) in cases {
         operator.run(command);
         operator.expect_error("proactl init prod --image cut", error);
-        assert_eq!(operator.run("find . -path './prod/proa.*' -o -path './prod/.*'"), "", "{command}");
+        assert_eq!(
+            operator.run("find . -path './prod/proa.*' -o -path './prod/.*' ! -name .gitignore"),
+            "",
+            "{command}"
+        );
     }
 }
 

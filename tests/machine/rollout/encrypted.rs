@@ -113,7 +113,8 @@ fn roll_back(operator: &Operator) {
 fn halt_on_a_bad_release(operator: &Operator) {
     operator.expect_error(&format!("proactl update publish --yes {BAD}"), "the rollout has halted");
     operator.expect_error("proactl doctor", "[halted-rollout]");
-    operator.expect("omahactl failed list", BAD);
+    // The reboot lock halts the rollout first. The updater reports once its server has started.
+    operator.wait_for("omahactl failed list", &[BAD]);
     operator.run(&format!("omahactl group pause stable; proactl update retry {BAD}"));
     operator.wait_for("proactl doctor && echo status 0", &["No problems found.\nstatus 0"]);
 }

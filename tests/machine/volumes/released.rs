@@ -49,7 +49,7 @@ fn volumes_are_adopted_in_place() {
         machine,
         "fleetctl up /shop && proactl volume move -y shop-db --to 00000002",
         0,
-        &["shop-db: unchanged", "Moved"],
+        &["shop-db: update (access)\n", "Moved"],
     );
     assert_eq!(machine.wait_for(READ), "data files host\n");
     expect(machine, "fleetctl exec shop-db cat /image/rows", 0, &["kept"]);
