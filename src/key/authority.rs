@@ -20,6 +20,9 @@ pub const MACHINE_HOST: &str = "machine.proa.internal";
 /// 9999-12-31, after which certificates have no dates.
 const LAST_UNIX_S: u64 = 253_402_214_400;
 
+/// The attribute `serialNumber` of a name. Source: RFC 4519, section 2.31.
+const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
+
 /// Signs for one cluster.
 pub struct Authority {
     key: ClusterKey,
@@ -111,9 +114,12 @@ impl Authority {
     }
 
     /// What a machine shows for its programs, which reach the store at this address of it. The
-    /// organizational unit is the stack of a replica.
-    pub fn program(&self, address: &str, stack: Option<&str>) -> Identity {
+    /// organizational unit is the stack of a replica, so the machine's ID is the subject's `serialNumber`.
+    pub fn program(&self, address: &str, id: &str, stack: Option<&str>) -> Identity {
         let mut params = lasting();
+        if !id.is_empty() {
+            params.distinguished_name.push(DnType::CustomDnType(SERIAL_NUMBER.into()), id);
+        }
         if let Some(stack) = stack {
             params.distinguished_name.push(DnType::OrganizationalUnitName, stack);
         }

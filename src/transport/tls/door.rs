@@ -204,7 +204,11 @@ impl Door {
         let (issuer, until_unix_s) = (shown.issuer.to_vec(), shown.not_after_s);
         let why = Why::Shown { issuer, made_unix_s: made_unix_s(shown.serial), until_unix_s };
         let stack = shown.organizational_unit().filter(|_| role == Role::Program);
-        let id = shown.organizational_unit().filter(|_| role == Role::Machine);
+        let id = match role {
+            Role::Machine => shown.organizational_unit(),
+            Role::Program => shown.subject_serial_number(),
+            Role::Operator | Role::Viewer | Role::App => None,
+        };
         let retired_name = id.map(|id| format!("{RETIRED_MACHINE}{id}"));
         Some(Guest { role, name: common_name(certificate), stack, retired_name, why, door: self.clone() })
     }

@@ -7,7 +7,7 @@ use proa_key::{Authority, ClusterKey};
 use rustls::sign::SingleCertAndKey;
 
 use super::TlsError;
-use super::pass::shown_always;
+use super::pass::{own_id, shown_always};
 
 /// Keys that are kept in mind; a machine has one, and another one while the key is replaced.
 const MAX_KNOWN: usize = 8;
@@ -49,8 +49,7 @@ impl Known {
         if let Some((_, identity)) = shown.as_ref().filter(|(known, _)| known == name) {
             return Ok(Arc::clone(identity));
         }
-        let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-        let identity = shown_always(&self.authority.machine_client(name, id.trim()))?;
+        let identity = shown_always(&self.authority.machine_client(name, &own_id()))?;
         *shown = Some((name.to_owned(), Arc::clone(&identity)));
         Ok(identity)
     }

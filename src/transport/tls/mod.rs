@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn an_identity_is_read_however_it_was_saved() {
         let authority = proa_key::Authority::new(&proa_key::ClusterKey::from_random([1; 16]));
-        let made = authority.program("10.0.0.1:2379", None);
+        let made = authority.program("10.0.0.1:2379", "", None);
         let marked = format!("\u{feff}{}", made.pem.replace('\n', "\r\n"));
         let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         let rows = [

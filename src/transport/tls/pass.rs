@@ -104,7 +104,7 @@ impl Pass {
         let own = &authorities[0];
         let identity = match self {
             Self::Programs(_, address, stack) => {
-                shown_always(&own.authority.program(address, stack.as_deref()))?
+                shown_always(&own.authority.program(address, &own_id(), stack.as_deref()))?
             }
             Self::Machine(_) | Self::Person(_) => own.client(&own_name())?,
         };
@@ -153,6 +153,11 @@ pub(super) fn roots(authorities: &[Arc<Known>]) -> Roots {
 pub(super) fn own_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().to_owned()
+}
+
+/// This machine's ID in its client certificates, by which it is refused once it is retired.
+pub(super) fn own_id() -> String {
+    std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
 }
 
 /// An identity as the library shows it to whoever is dialed.

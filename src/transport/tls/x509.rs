@@ -7,7 +7,7 @@ use x509_parser::extensions::ExtendedKeyUsage;
 use x509_parser::nom::Parser as _;
 use x509_parser::oid_registry::{
     OID_X509_COMMON_NAME, OID_X509_EXT_EXTENDED_KEY_USAGE, OID_X509_EXT_NAME_CONSTRAINTS,
-    OID_X509_ORGANIZATION_NAME, OID_X509_ORGANIZATIONAL_UNIT,
+    OID_X509_ORGANIZATION_NAME, OID_X509_ORGANIZATIONAL_UNIT, OID_X509_SERIALNUMBER,
 };
 use x509_parser::x509::{SubjectPublicKeyInfo, X509Name};
 
@@ -81,6 +81,11 @@ impl<'a> Certificate<'a> {
     /// The subject's organizational unit.
     pub fn organizational_unit(&self) -> Option<String> {
         attribute(self.parsed.subject(), &OID_X509_ORGANIZATIONAL_UNIT)
+    }
+
+    /// The attribute `serialNumber` of the subject.
+    pub fn subject_serial_number(&self) -> Option<String> {
+        attribute(self.parsed.subject(), &OID_X509_SERIALNUMBER)
     }
 
     /// Whether its extended key usage allows this purpose.
