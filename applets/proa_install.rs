@@ -3,7 +3,8 @@
 //! Thin by rule: what it does is in `proa-boot`.
 
 use argh::{ArgsInfo, FromArgs};
-use proa_base::{cmdline, flags, machine::advertised_address, settings::review, usage::Usage};
+use proa_base::{cmdline, exposure, flags, machine::advertised_address, settings::review};
+use proa_base::{text::decode_any, usage::Usage};
 use proa_boot::{InstallError, Installation, known_key, list_disks, make_key, take_key_out};
 use proa_etcd_server::{
     config::Discovery,
@@ -40,7 +41,7 @@ struct Install {
     /// erase the disk even if it is not empty
     #[argh(switch)]
     overwrite: bool,
-    /// install without a cluster key; anyone who can reach the machine then has root access to its cluster
+    /// install without a cluster key, and with proa.open; anyone who can reach the machine then has root access to its cluster
     #[argh(switch)]
     open: bool,
 }
@@ -112,6 +113,7 @@ fn run(asked: &Install, disk: &Path) -> Result<(), Box<dyn Error>> {
         (false, Some(named)) => Some(named),
         (false, None) => Some(usual_keys(words.as_deref())?),
     };
+    let words = if asked.open { Some(opened(words)) } else { words };
     installation.run(words.as_deref(), keys.as_ref(), |text| println!("{text}"))?;
     match keys {
         None => {
@@ -121,6 +123,21 @@ fn run(asked: &Install, disk: &Path) -> Result<(), Box<dyn Error>> {
     }
     println!("installed Proa on {}; remove the installation medium and reboot", disk.display());
     Ok(())
+}
+
+/// The parameters of a machine that is installed with `--open`: `words` or else this system's, and `proa.open`.
+fn opened(words: Option<String>) -> String {
+    with_open(&words.unwrap_or_else(|| decode_any(&fs::read("/boot/cmdline.txt").unwrap_or_default())))
+}
+
+fn with_open(text: &str) -> String {
+    let is_replaced =
+        |word: &cmdline::Word| word.key == exposure::PARAMETER || proa_admin_model::holds_key(word);
+    let lines = text.lines().map(|line| match cmdline::partition(line, is_replaced) {
+        (rest, removed) if !removed.is_empty() => rest,
+        _ => line.to_owned(),
+    });
+    Vec::from_iter(lines.chain([exposure::PARAMETER.to_owned()])).join("\n")
 }
 
 /// The key that this system has, or one that is made for a new cluster. A machine with these `words`
@@ -167,6 +184,13 @@ fn refusal(cluster: &str, closer: Closer, takes_open: bool) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn an_open_installation_has_the_parameter_and_no_key() {
+        let key = proa_key::ClusterKey::from_random([1; 16]).reveal();
+        let text = format!("# a  stick\na=1 proa.key={key} proa.open=false");
+        assert_eq!(super::with_open(&text), "# a  stick\na=1\nproa.open");
+    }
+
     #[test]
     fn a_key_under_a_misspelt_name_is_refused_and_not_printed() {
         let key = proa_key::ClusterKey::from_random([1; 16]).reveal();

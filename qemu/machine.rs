@@ -228,7 +228,9 @@ impl Machine {
         add("-display", "none");
         add("-kernel", &self.plan.image.kernel().display().to_string());
         add("-initrd", &self.plan.image.initrd().display().to_string());
-        add("-append", &self.plan.command_line);
+        // Without a key, a machine serves the others only with this. It comes first, so that the user's words win.
+        let open = if self.key.is_none() { "proa.open " } else { "" };
+        add("-append", &format!("{open}{}", self.plan.command_line));
         add(
             "-drive",
             &match &self.disk_server {

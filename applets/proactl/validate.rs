@@ -6,8 +6,10 @@ use argh::{ArgsInfo, FromArgs};
 use proa_machine_api::{About, Result};
 use proa_machine_client::say;
 
+use proa_admin_model::config::Change;
 #[cfg(feature = "machine")]
-use proa_admin_model::config::{Change, render};
+use proa_admin_model::config::render;
+use proa_base::exposure::{self, Permission};
 use proa_base::text::printable;
 use proa_provision_model::{Config, Loaded, Loader, MAX_INPUT_BYTES, Remote};
 
@@ -61,6 +63,13 @@ impl Validate {
         }
         let by_name = std::path::Path::new(name).file_stem().and_then(|stem| input(stem.to_str()?).ok());
         let loaded = load(name, &bytes, self.input.or(by_name).unwrap_or(Input::User))?;
+        if let Err(error) = check_exposure(&loaded.config) {
+            // The key may come from the boot partition or the firmware.
+            if self.strict {
+                return Err(format!("{name}: {error}").into());
+            }
+            eprintln!("warning: {name}: unless the machine gets a cluster key in another way, {error}");
+        }
         if self.strict && !loaded.warnings.is_empty() {
             return Err(format!("{name}: --strict allows no warnings").into());
         }
@@ -100,8 +109,18 @@ fn parse(name: &str, bytes: &[u8], input: Input) -> Result<Loaded> {
 fn load(name: &str, bytes: &[u8], input: Input) -> Result<Loaded> {
     let loaded = parse(name, bytes, input)?;
     check_network_parameters(&loaded.config).map_err(|error| format!("{name}: {error}"))?;
+    if loaded.config.key.is_some() && !loaded.incomplete {
+        check_exposure(&loaded.config).map_err(|error| format!("{name}: {error}"))?;
+    }
     loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     Ok(loaded)
+}
+
+/// Checks the ports of a new machine that has only this configuration.
+fn check_exposure(config: &Config) -> std::result::Result<(), String> {
+    let words =
+        config.with_store_files(Change { set: config.parameters.clone(), ..Change::default() }.words());
+    Permission::Denied.with(&words).check(&exposure::of_parameters(&words, config.key.is_some()))
 }
 
 /// The syntax of `ip=` and related parameters is known only to `/init`.

@@ -108,6 +108,12 @@ pub const MACHINE: Program = Program {
             "file in which the machine stores the cluster key",
             checks::any,
         ),
+        switch(
+            "open",
+            "false",
+            "allow ports that give control of the cluster without authentication, as in a cluster without a key",
+            checks::boolean,
+        ),
     ],
 };
 

@@ -154,10 +154,7 @@ fn keep_one_of(
         })?;
     }
     if !kept.exists() && !crate::provisioning::is_pending() {
-        console::say(
-            "authentication is disabled: anyone who can reach this machine's store has root access; \
-             create a key with `proa-key generate`",
-        );
+        console::say(proa_base::exposure::NO_KEY);
     }
     Ok(())
 }

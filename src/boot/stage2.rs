@@ -226,6 +226,7 @@ fn write_attempt(record: &BootRecord) -> Result<(), MountError> {
 /// Gives the machine its id and its name.
 fn identify(hostname: Option<&str>) -> Result<Identity, StartError> {
     let folder = PathBuf::from(format!("{SYSROOT}/var/lib/proa"));
+    proa_base::safe_defaults::adopt_if_new(Path::new(SYSROOT)).map_err(cannot("mark the machine as new"))?;
     let identity = identity::read_or_make(&folder, random)?;
     mounts::cover(&identity::path(&folder), Path::new(&format!("{SYSROOT}/etc/machine-id")))?;
     let name = hostname.map_or_else(|| identity.id().hostname(), str::to_owned);

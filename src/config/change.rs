@@ -23,7 +23,7 @@ const MAX_PARAMETERS_BYTES: usize = 64 << 10;
 pub const NETWORK: [&str; 6] = ["ip", "ifname", "nameserver", "vlan", "bond", "rd.route"];
 /// Parameters that could prevent the return to the previous settings, or that have their own command.
 const PROTECTED: [&str; 5] = ["proa.key", "proa.key-file", "proa.plain", "proa.slot", "proa.disk"];
-const PROTECTED_PATHS: [&str; 17] = [
+const PROTECTED_PATHS: [&str; 18] = [
     "/bin",
     "/boot",
     "/dev",
@@ -41,6 +41,7 @@ const PROTECTED_PATHS: [&str; 17] = [
     "/var/lib/proa/key",
     "/var/lib/proa/machine-id",
     "/var/lib/proa/provision",
+    "/var/lib/proa/safe-defaults",
 ];
 /// The units that read the parameters or files with each prefix. Other parameters and files in `/etc` need a reboot.
 const READERS: &[(&str, &[&str])] = &[
@@ -50,6 +51,7 @@ const READERS: &[(&str, &[&str])] = &[
     ("network.", &["netd"]),
     ("omaha.", &["proad"]),
     ("proa.encrypt", &["proad"]),
+    ("proa.open", &["etcd", "fleetd", "locksmithd", "proad"]),
     ("proa.tang", &["proad"]),
     ("proad.", &["proad"]),
     ("update.", &["locksmithd", "proad", "update-engine"]),

@@ -47,6 +47,29 @@ fn validate_needs_no_machine_and_no_context() {
     }
 }
 
+#[test]
+fn unauthenticated_ports_need_the_parameter() {
+    let key = format!("key: {}, ", proa_key::ClusterKey::from_random([1; 16]).reveal());
+    let (lan, https) = ("'etcd.discovery=lan://a?size=3'", "'etcd.listen-client-urls=https://0.0.0.0:2379'");
+    let drop_in = "write_files: [{path: /etc/systemd/system/etcd.service.d/a.conf, \
+                   content: \"[Service]\\nEnvironment=ETCD_TRUSTED_CA_FILE=/a\"}]";
+    #[rustfmt::skip]
+    let rows = [
+        ("a key",             key.as_str(), lan.to_owned(),                                     "",      [0, 0]),
+        ("no key",            "",           lan.to_owned(),                                     "",      [0, 1]),
+        ("an open cluster",   "",           format!("{lan}, proa.open"),                        "",      [0, 0]),
+        ("auto-tls",          &key,         format!("{https}, etcd.auto-tls=true"),             "",      [1, 1]),
+        ("allowed auto-tls",  &key,         format!("{https}, etcd.auto-tls=true, proa.open"),  "",      [0, 0]),
+        ("a CA in a drop-in", &key,         format!("{https}, etcd.cert-file=/c"),              drop_in, [0, 0]),
+    ];
+    for (name, key, parameters, more, want) in rows {
+        let file = format!("#cloud-config\nproa: {{{key}parameters: [{parameters}]}}\n{more}");
+        let results = [&[][..], &["--strict"]].map(|flags| validate("a", &file, flags));
+        assert_eq!(results.each_ref().map(|it| it.0), want, "{name}: {results:?}");
+        assert!(results.iter().all(|it| it.2.contains("parameter proa.open") == (want[1] == 1)), "{name}");
+    }
+}
+
 fn files(path: &Path) -> Vec<PathBuf> {
     match path.is_dir() {
         true => fs::read_dir(path).unwrap().flat_map(|it| files(&it.unwrap().path())).collect(),

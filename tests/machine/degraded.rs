@@ -13,7 +13,7 @@ use proa_test_support::{
     userland::Machine,
 };
 
-const WORDS: &str = "etcd.discovery=lan://degraded?size=3";
+const WORDS: &str = "proa.open etcd.discovery=lan://degraded?size=3";
 const TEMPLATE: &str = "[Service]\\nExecStartPre=/usr/bin/dd if=/dev/zero of=/var/tmp/%%n count=8\\nExecStart=/usr/bin/sleep 9999\\n";
 
 /// Three machines, each running one unit. The third one's `/var` is a small ext4 file system.

@@ -44,7 +44,8 @@ fn no_unit_notices_that_its_cluster_gets_a_key() {
     }
     let place = Place::new(4);
     let [first, next] = ["first", "next"].map(|name| place.new_key(name));
-    let words = "proa.network=10.99.0.0/24 etcd.discovery=lan://demo?size=3 fleet.listen=0.0.0.0:49153";
+    let words =
+        "proa.open proa.network=10.99.0.0/24 etcd.discovery=lan://demo?size=3 fleet.listen=0.0.0.0:49153";
     let machines = [1, 2, 3].map(|n| Machine::start(&place.network, n, &place.path(""), words, None));
     machines[0].wait_for("fleetctl list-machines --no-legend | grep -c . | grep 3");
     for (name, text) in UNITS {

@@ -193,8 +193,11 @@ fn a_virtual_machine_listens_nowhere_else() {
     let image_dir = image_dir();
     let image = Image::open(&image_dir).unwrap_or_else(|error| panic!("{error}"));
     let accel = Accel::find(&image, dir.path()).unwrap();
-    let disk =
-        stick(&image, dir.path(), &format!("proa.autologin etcd.discovery=lan://demo?size=1 {}\n", words()));
+    let disk = stick(
+        &image,
+        dir.path(),
+        &format!("proa.autologin proa.open etcd.discovery=lan://demo?size=1 {}\n", words()),
+    );
     let mut machine = Virtual::start(accel, &[&disk], &disk, &[]);
     machine.run("until etcdctl put a b && systemctl is-active docker; do sleep 1; done");
     let found = Found::on(|line| machine.run(line).0);

@@ -28,6 +28,7 @@ mod keys;
 mod listeners;
 mod manual_typed;
 mod networks;
+mod open_ports;
 mod operations;
 mod protection;
 mod provisioning;

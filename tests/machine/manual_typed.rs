@@ -21,7 +21,7 @@ fn what_the_manual_says_is_typed_as_it_stands() {
     let image_dir = image_dir();
     let image = Image::open(&image_dir).unwrap_or_else(|error| panic!("{error}"));
     let accel = Accel::find(&image, dir.path()).unwrap();
-    let words = "proa.autologin etcd.discovery=lan://mycluster?size=1 fleet.listen=0.0.0.0:49153\n";
+    let words = "proa.autologin proa.open etcd.discovery=lan://mycluster?size=1 fleet.listen=0.0.0.0:49153\n";
     let disk = stick(&image, dir.path(), words);
     let begun = Instant::now();
     let other_etcd = dir.path().join("etcd.tar");

@@ -100,7 +100,11 @@ fn each_of_two_cards_asks_for_an_address() {
     let dir = tempfile::tempdir().unwrap();
     let image = image();
     let accel = Accel::find(&image, dir.path()).unwrap();
-    let disk = stick(&image, dir.path(), "proa.autologin proa.ntp=false etcd.discovery=lan://alone?size=1\n");
+    let disk = stick(
+        &image,
+        dir.path(),
+        "proa.autologin proa.ntp=false proa.open etcd.discovery=lan://alone?size=1\n",
+    );
     let cards = [3, 4].map(|number| {
         let network = format!("user,id=net{number},net=10.{number}.0.0/24");
         ["-netdev".into(), network, "-device".into(), format!("virtio-net-pci,netdev=net{number},romfile=")]

@@ -48,6 +48,7 @@ fn update_and_roll_back(commit: &str, hardware: &str) {
     let dir = tempfile::tempdir().unwrap();
     let image = Image::open(released).unwrap_or_else(|error| panic!("{error}"));
     let accel = Accel::find(&image, dir.path()).unwrap();
+    // It has neither a key nor `proa.open`, and must keep its access.
     let disk = stick(
         &image,
         dir.path(),
@@ -125,7 +126,7 @@ fn a_clock_of_2001_keeps_no_update_by_https_away() {
     let accel = Accel::find(&image, dir.path()).unwrap();
     let (here, there) = (dir.path().join("server"), dir.path().join("machine"));
     let words = format!(
-        "proa.autologin etcd.discovery=lan://late?size=1 proa.ntp={} ip=eth0:dhcp ip=10.9.0.5:::24::eth1:off\n",
+        "proa.autologin proa.open etcd.discovery=lan://late?size=1 proa.ntp={} ip=eth0:dhcp ip=10.9.0.5:::24::eth1:off\n",
         time_server::ADDRESS
     );
     let disk = stick(&image, dir.path(), &words);

@@ -49,6 +49,10 @@ for name in home opt root srv; do
     mkdir -p "var/$name"
     [ -L "$name" ] || { mount --bind "var/$name" "$name"; touch "run/proa/bound/$name"; }
 done
+if [ ! -e var/lib/proa/machine-id ] && [ ! -e "$dir/proa" ]; then
+    mkdir -p var/lib/proa/safe-defaults
+    touch var/lib/proa/safe-defaults/authentication var/lib/proa/safe-defaults/peer-ports
+fi
 cp "$dir/machine-id" var/lib/proa/machine-id
 cp "$dir/machine-id" etc/machine-id
 [ ! -e "$dir/key" ] || [ -e var/lib/proa/key ] || install -m 600 "$dir/key" var/lib/proa/key

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use proa_admin_client::identity;
+use proa_base::exposure::Permission;
 use proa_machine_api::{Result, status::Checks};
 use proa_machine_host::system::{blocking, output, probe, property, read, systemctl};
 use proa_network_model::{VXLAN_INTERFACE, state::Tunnel};
@@ -28,8 +29,8 @@ pub async fn run(daemon: &Daemon) -> Checks {
     static RUNNING: Mutex<()> = Mutex::const_new(());
     let _running = RUNNING.lock().await;
     let fsync_ms = fsync_ms().await;
-    let ((broken_links, blackholes), crash_loops, failed_scripts) =
-        tokio::join!(overlay(), crash_loops(), probe(failed_scripts()));
+    let ((broken_links, blackholes), crash_loops, failed_scripts, mut open_ports) =
+        tokio::join!(overlay(), crash_loops(), probe(failed_scripts()), crate::exposure::ports(daemon));
     let address = proa_base::machine::advertised_address().ok();
     let local =
         proa_base::net::locals().unwrap_or_default().into_iter().find(|local| Some(local.address) == address);
@@ -43,7 +44,13 @@ pub async fn run(daemon: &Daemon) -> Checks {
     let health = proa_network_client::status::read_health().unwrap_or_default();
     let uptime_s = proa_base::machine::uptime_s();
     let restarts = health.restarts.into_iter().map(|(unit, at_s)| (unit, uptime_s.saturating_sub(at_s)));
+    let permission = Permission::current();
+    let mut open_ports_if =
+        |wanted| if permission == wanted { std::mem::take(&mut open_ports) } else { Vec::new() };
     Checks {
+        inherited_ports: open_ports_if(Permission::Inherited),
+        refused_ports: open_ports_if(Permission::Denied),
+        has_public_peer_ports: proa_network_client::status::has_public_peer_ports(),
         serving_faults: health.fitness.local_faults().map(str::to_owned).collect(),
         hung_daemons: restarts.collect(),
         fsync_ms,

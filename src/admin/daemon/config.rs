@@ -122,6 +122,7 @@ async fn prepare(daemon: &Daemon, change: &Change) -> Result<Prepared> {
             &config::words(&text).iter().map(config::render).collect::<Vec<_>>().join(" "),
         )
         .map_err(invalid)?;
+        crate::exposure::check_change(daemon, &parameters, &text, &loader).await?;
         new.insert(PARAMETERS_FILE.into(), Some(private_file(text)));
     }
     let mut managed: BTreeSet<String> = system::load(MANAGED_FILES).unwrap_or_default();

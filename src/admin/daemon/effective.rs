@@ -29,7 +29,7 @@ pub async fn overrides(program: &Program) -> Option<Settings> {
 }
 
 /// A program's settings with those from its configuration file, and that file's name.
-fn from_file(daemon: &Daemon, program: &Program) -> Option<(Settings, String)> {
+pub fn from_file(daemon: &Daemon, program: &Program) -> Option<(Settings, String)> {
     let fleet_file = proa_fleet_registry::config::CONFIG_FILE;
     Some(match program.cmdline {
         "etcd" => daemon

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, future::ready};
-use proa_base::{cluster_version::ClusterVersion, ids::MachineId};
+use proa_base::{cluster_version::ClusterVersion, ids::MachineId, peer_addresses::Source};
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
 use proa_etcd_client::{WatchItem, prefix_range, txn};
 use proa_fleet_model::{api, cluster::Cluster, registry};
@@ -130,6 +130,10 @@ async fn follow_once(daemon: &Daemon) -> Result {
         && let Err(error) = system::save(INVENTORY_FILE, &all).await
     {
         tracing::warn!("cannot cache the list of machines: {error}");
+    }
+    let addresses = all.iter().filter_map(|it| it.address.parse().ok()).collect();
+    if let Err(error) = system::blocking(move || Ok(Source::Inventory.publish(&addresses)?)).await {
+        tracing::warn!("cannot tell the firewall the machines: {error}");
     }
     sleep(PAUSE_PER_MACHINE * all.len() as u32).await;
     let (key, end) = prefix_range(PREFIX.as_bytes());

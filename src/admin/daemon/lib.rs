@@ -17,6 +17,7 @@ mod daemon;
 mod effective;
 mod encryption;
 mod exec;
+mod exposure;
 mod inventory;
 mod journal;
 mod keys;

@@ -6,7 +6,7 @@ use std::path::Path;
 use http::Request;
 use proa_admin_model::redact::redact;
 use proa_backup_agent::snapshots;
-use proa_base::settings::Settings;
+use proa_base::{exposure::Permission, settings::Settings};
 use proa_etcd_api::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use proa_etcd_server::config::unauthenticated_ports;
 use proa_fleet_model::registry::{Key, MachineRecord};
@@ -89,7 +89,10 @@ pub async fn status(daemon: &Daemon) -> Status {
         },
         keys: keys.iter().flat_map(|keys| keys.all()).map(ClusterKey::cluster).collect(),
         retired_keys: daemon.retired_keys().into_keys().collect(),
-        is_open: has_open_port || keys.is_none_or(|keys| keys.takes_open),
+        is_open: match keys {
+            Some(keys) => keys.takes_open || has_open_port && Permission::current() != Permission::Denied,
+            None => crate::exposure::is_open_without_key(daemon),
+        },
         update,
         backups: snapshots::list(daemon),
         backup_interval_s: daemon.work.snapshot_interval.as_secs(),

@@ -6,14 +6,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proa_etcd_api::url::{self, Address, is_on_network};
+use proa_etcd_api::url::{Address, is_on_network};
 use proa_etcd_api::{etcdserverpb::Member, mvccpb::Event};
 use proa_etcd_member::log_dir::{self, LogDirError};
 use proa_etcd_member::node::{
     Bootstrap, EventSink, Node, NodeConfig, NodeError, StopReason, follow_leaders, is_member,
 };
 use proa_etcd_member::watch::hub::{self, Hub};
-use proa_transport::host;
 use proa_transport::listener::{Listen, Listener};
 use proa_transport::tls::server::{PeerTls, ServerTls};
 use proa_transport::tls::{Pass, TlsError, read_keys};
@@ -37,16 +36,13 @@ use crate::space::{self, Space};
 use crate::takeover::{self, TakeoverError};
 use crate::v2::V2;
 use crate::watchdog::Watchdog;
-use crate::{compaction, copy, enrollment, enter, listen, logging, replacement};
+use crate::{compaction, copy, enrollment, enter, listen, logging, open_ports, peer_addresses, replacement};
 
 /// How long requests that were taken in hold up the end of the member. They take
 /// milliseconds; where there is no majority they would take until they time out.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
 /// How long what is left of connections may take to end after that.
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
-
-/// Between two tries to find the address of a host.
-const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Between two looks whether the others know this member's name and URLs.
 const READY_POLL: Duration = Duration::from_millis(20);
@@ -133,6 +129,7 @@ fn start_and_serve(settled: &Settled) -> Result<(), RunError> {
     settled.note.iter().for_each(|note| tracing::info!("{note}"));
     let machine = machine()?;
     let config = Config::of_run(settled, &machine)?;
+    open_ports::check(&config, &machine)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -178,25 +175,7 @@ fn machine() -> Result<Machine, RunError> {
             Some(KeyFile { takes_open: read_keys(&file)?.takes_open, file })
         }
     };
-    Ok(Machine { address, host_name, resolve, key })
-}
-
-/// The address of a URL's host. Source: etcd's `resolveTCPAddr`, which waits for a network that is on its way.
-fn resolve(text: &str, patience: Duration) -> Option<SocketAddr> {
-    let place = url::parse(text).ok()?.address.tcp()?.clone();
-    // Settings are read before there is a runtime.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let begun = Instant::now();
-    loop {
-        if let Ok(found) = runtime.block_on(host::lookup(&place.host, place.port)) {
-            // Of several, the order changes from time to time. IPv4 comes first.
-            return found.into_iter().min();
-        }
-        if begun.elapsed() >= patience {
-            return None;
-        }
-        std::thread::sleep(RESOLVE_PAUSE);
-    }
+    Ok(Machine { address, host_name, resolve: peer_addresses::resolve, key })
 }
 
 /// Everything between the ports opening and the signal to stop; a member that
@@ -234,6 +213,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         place = place::find(config, lan.as_ref(), peer_tls.client.clone()) => place?,
         () = signals.stop() => return Ok(()),
     };
+    let firewall = peer_addresses::publish(config, &place);
     let bootstrap = match place {
         Place::Member(bootstrap) => tokio::select! {
             bootstrap = enrollment::resolve(config, bootstrap, &peer_tls) => bootstrap?,
@@ -254,6 +234,7 @@ async fn serve(config: &Config, machine: &Machine, started: &mut Option<Node>) -
         .map_err(|error| RunError::System { what: "starting the member", source: error.into() })??;
     *started = Some(node.clone());
     watchdog.watch(&node);
+    firewall.send_replace(Some(node.clone()));
     takeover::mark_checked(&config.data_dir);
     let (end, ending) = Ending::new();
     let front = front(config, &node, jwt, ending);

@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use proa_base::exposure;
 use proa_fleet_model::registry::LeaseId;
 use proa_fleet_registry::secrets::{Vault, rotation};
 use proa_fleet_registry::{config::Config, store::Store};
@@ -152,7 +153,11 @@ async fn listen(config: &Config) -> Result<Vec<Listener>, Failed> {
         listeners.push(http::listen_unix(path)?);
     }
     if let Some(address) = &config.listen {
-        listeners.push(http::listen_tcp(address).await?);
+        match exposure::check_listener("fleet.listen", address, config.pass.is_some()) {
+            Ok(()) => listeners.push(http::listen_tcp(address).await?),
+            // The units do not depend on this listener.
+            Err(error) => tracing::error!("not listening: {error}"),
+        }
     }
     Ok(listeners)
 }

@@ -181,6 +181,12 @@ pub struct Checks {
     pub conntrack_limit: u64,
     /// The reason why the firewall is not as configured.
     pub firewall_problem: Option<String>,
+    /// The unauthenticated ports that are allowed only because an earlier release has installed the machine.
+    pub inherited_ports: Vec<String>,
+    /// The ports that stay closed, because they would be unauthenticated.
+    pub refused_ports: Vec<String>,
+    /// Whether the ports between machines are open on a public address, for the same reason as `inherited_ports`.
+    pub has_public_peer_ports: bool,
     /// The published ports that are not forwarded, because a program had them first.
     pub ports_in_use: Vec<String>,
     /// The published ports that take the traffic of a program that began to listen later.

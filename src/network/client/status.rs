@@ -95,3 +95,20 @@ fn table(header: [&str; 4], mut rows: Vec<[String; 4]>) -> String {
 pub fn firewall_problem() -> Option<String> {
     fs::read_to_string(crate::PROBLEM_FILE).ok().filter(|text| !text.is_empty())
 }
+
+/// Exists while [`has_public_peer_ports`].
+const PUBLIC_PEER_PORTS_FILE: &str = "/run/proa/firewall/public-peer-ports";
+
+/// Whether the ports between machines are open on a public address, although the operator has not chosen that.
+pub fn has_public_peer_ports() -> bool {
+    fs::exists(PUBLIC_PEER_PORTS_FILE).unwrap_or(false)
+}
+
+/// Records the result of [`has_public_peer_ports`]. The rules do not depend on it, so a failure is ignored.
+pub fn set_public_peer_ports(is_public: bool) {
+    let _ = if is_public {
+        fs::write(PUBLIC_PEER_PORTS_FILE, "")
+    } else {
+        fs::remove_file(PUBLIC_PEER_PORTS_FILE)
+    };
+}

@@ -416,6 +416,10 @@ impl Daemon {
             state.endpoints.len() as f64,
         );
         file::replace(Path::new(STATE_FILE), &json(state)).context("save the state")?;
+        let addresses = state.cluster.subnets.values().map(|machine| machine.address).collect();
+        proa_base::peer_addresses::Source::Tunnels
+            .publish(&addresses)
+            .context("save the peers' addresses")?;
         let (machine, endpoints) = (state.machine.clone(), state.endpoints.clone());
         let published =
             self.store.desired.send_replace(Desired { machine, subnet: Some(state.subnet), endpoints });

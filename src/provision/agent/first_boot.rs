@@ -10,10 +10,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use proa_base::exposure::{self, Permission};
 use proa_base::{cmdline::last, machine::key_file, settings::Program};
 use proa_boot::provisioning::{APPLIED, PENDING, Source, detect, is_enabled, keep_state};
 use proa_boot::reconfigure;
-use proa_config::{change::File, redact::redact};
+use proa_config::{change::File, change::words, redact::redact};
 use proa_provision_model::{Config, Loaded};
 use serde::{Deserialize, Serialize};
 
@@ -119,6 +120,7 @@ fn attempt(programs: &[&Program], network: &mut Network, documents: &mut Vec<Doc
     parameters::change(&config).validate(programs)?;
     let encrypts = encryption::adapt(&mut config)?;
     let (text, key) = (parameters::text(&config)?, plan::new_key(&config)?);
+    check_exposure(&config, &text, key.is_some() || key_file().exists())?;
     let disk_keys = encrypts.then(|| encryption::prepare(&config, key.as_ref())).transpose()?;
     plan::files(&config, Path::new("/"))?;
     storage::check(&config.storage)?;
@@ -146,6 +148,12 @@ fn attempt(programs: &[&Program], network: &mut Network, documents: &mut Vec<Doc
     commit(&record)
 }
 
+/// Refuses unauthenticated ports without permission. `text` is the new `cmdline.txt`.
+fn check_exposure(config: &Config, text: &str, has_key: bool) -> Result {
+    let all = config.with_store_files([words(text), words(&read_text(proa_boot::LOADER_FILE))].concat());
+    Permission::stored().with(&all).check(&exposure::of_parameters(&all, has_key))
+}
+
 fn commit(record: &Record) -> Result {
     rescue::remove_ssh_keys()?;
     system::save(APPLIED, record)?;
@@ -154,7 +162,7 @@ fn commit(record: &Record) -> Result {
     system::remove(PENDING)?;
     record.warnings.iter().for_each(|warning| say(format!("warning: {warning}")));
     if !key_file().exists() {
-        say("authentication is disabled: anyone who can reach this machine's store has root access");
+        say(exposure::NO_KEY);
     }
     say(if record.sources.is_empty() {
         "no user data".into()

@@ -10,6 +10,7 @@ mod cloud_config;
 mod config;
 mod encoding;
 mod encryption;
+mod exposure;
 mod files;
 mod ignition;
 mod loader;

@@ -45,6 +45,9 @@ pub enum Failed {
         #[source]
         source: io::Error,
     },
+    /// The API would accept anybody.
+    #[error("{0}")]
+    Unauthenticated(String),
     /// The folder of the payloads is not usable.
     #[error("cannot use {}: {source}", path.display())]
     Packages {
@@ -88,6 +91,8 @@ pub async fn run(config: Config) -> Result<(), Failed> {
         tokio::spawn(proa_etcd_client::identities::run(store.client.clone(), pass.file().to_owned()));
     }
     let closed = Pass::of_machine()?.as_ref().map(Door::of).transpose()?;
+    proa_base::exposure::check_listener("omaha.api-listen", &config.api_listen, closed.is_some())
+        .map_err(Failed::Unauthenticated)?;
     let api_tls = closed.map(ServerTls::from).or_else(|| tls.clone());
     let public = listen(&config.listen).await?;
     let private = listen(&config.api_listen).await?;

@@ -18,7 +18,8 @@ fn check(image: &Path, release: &str, flags: SlotFlags, damage: fn(&mut [u8]), m
     make_slot(&image_dir(), "999.0.0", Some(release), &directory.join("slot"));
     let mut slot = fs::read(directory.join("slot")).unwrap();
     damage(&mut slot);
-    let disk = stick(&image, directory, "etcd.discovery=lan://test?size=1 update.boot-deadline=45s\n");
+    let disk =
+        stick(&image, directory, "proa.open etcd.discovery=lan://test?size=1 update.boot-deadline=45s\n");
     let mut slots = Slots::find(Disk::open(&disk, 512).unwrap()).unwrap().unwrap();
     let (offset, _) = slots.disk().extent(slots.partition(1));
     File::options().write(true).open(&disk).unwrap().write_all_at(&slot, offset).unwrap();

@@ -115,7 +115,7 @@ fn interfaces_are_selected_by_mac_address_and_messages_reach_the_screen() {
     let directory = tempfile::tempdir().unwrap();
     let parameters = "ifname=lan0:02:00:00:00:00:02 proa.interface=02:00:00:00:00:02 vlan=wrong bond=bond0:eth0 \
                       ip=10.1.0.5:::24::bond0:off ip=10.2.0.5:::24:node1:02-00-00-00-00-02:off \
-                      etcd.discovery=lan://test?size=1";
+                      proa.open etcd.discovery=lan://test?size=1";
     let nic = |number| {
         format!(
             "-netdev user,id=n{number},restrict=on -device virtio-net-pci,netdev=n{number},mac=02:00:00:00:00:0{number}"

@@ -121,7 +121,7 @@ fn services_survive_a_new_key_and_the_loss_of_all_disks() {
 #[test]
 fn a_static_cluster_gets_a_key_is_restored_and_recovers_its_quorum() {
     let Some(mut site) = Site::with_registry() else { return };
-    let parameters = "fleet.listen=0.0.0.0:49153 etcd.name=m# etcd.listen-peer-urls=http://0.0.0.0:2380 \
+    let parameters = "proa.open fleet.listen=0.0.0.0:49153 etcd.name=m# etcd.listen-peer-urls=http://0.0.0.0:2380 \
         etcd.listen-client-urls=http://0.0.0.0:2379 etcd.advertise-client-urls=http://10.99.0.#:2379 \
         etcd.initial-advertise-peer-urls=http://10.99.0.#:2380 \
         etcd.initial-cluster=m1=http://10.99.0.1:2380,m2=http://10.99.0.2:2380,m3=http://10.99.0.3:2380";

@@ -86,7 +86,7 @@ fn the_files_users_and_units_of_accepted_files_exist() {
             .filter(|it| !it.exists())
             .map(|it| LoopDevice::new(&it))
             .collect();
-        let machine = first_boot(&place, number, "provision.platform=metal");
+        let machine = first_boot(&place, number, "proa.open provision.platform=metal");
         let error = machine.wait_for("cat /run/proa/provision-error || { ! systemctl -q is-active provision && systemctl -q is-active provision-prepare; }");
         let address = machine.address().parse().ok();
         config.substitute(&Addresses { private_ipv4: address, public_ipv4: address, ..Addresses::default() });

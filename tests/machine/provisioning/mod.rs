@@ -3,7 +3,7 @@
 mod clouds;
 mod corpus;
 mod metadata;
-mod namespaces;
+pub mod namespaces;
 mod qemu;
 mod server;
 

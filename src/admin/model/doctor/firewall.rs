@@ -11,6 +11,7 @@ const FULL_PERCENT: u64 = 98;
 
 pub(super) fn check(name: &str, checks: &Checks, findings: &mut Findings) {
     conntrack(name, checks, findings);
+    open_ports(name, checks, findings);
     if let Some(problem) = &checks.firewall_problem {
         let remedy =
             format!("read proactl logs -m {name} -u netd-firewall, and correct the firewall.* settings");
@@ -25,6 +26,28 @@ pub(super) fn check(name: &str, checks: &Checks, findings: &mut Findings) {
     if let Some(ports) = list(&checks.shadowed_ports) {
         let cause = format!("a program on {name} listens on port {ports}, but a service gets that traffic");
         findings.error("port-conflict", cause, &remedy);
+    }
+}
+
+fn open_ports(name: &str, checks: &Checks, findings: &mut Findings) {
+    if let Some(port) = checks.inherited_ports.first() {
+        let cause = format!("{name} keeps the access that an earlier release allowed: {port}");
+        let remedy = "enable authentication, or confirm the open cluster with proactl config set proa.open";
+        findings.warning("unsafe-default", cause, remedy);
+    }
+    if let Some(port) = checks.refused_ports.first() {
+        let cause = format!("{name} refuses to listen, because {port}");
+        findings.error(
+            "refused-port",
+            cause,
+            "correct the settings, or allow them with proactl config set proa.open",
+        );
+    }
+    if checks.has_public_peer_ports {
+        let cause =
+            format!("{name} admits any host to the ports 2380 and 2382 to 2385 on its public address");
+        let remedy = "run proactl config set --all firewall.peer-networks=cluster, or =all to keep that";
+        findings.warning("unsafe-default", cause, remedy);
     }
 }
 

@@ -113,6 +113,8 @@ pub struct Config {
     pub visitors: Visitors,
     /// The keys that apps and containers may not touch.
     pub protected: Protected,
+    /// A message for each port that does not authenticate its clients.
+    pub open_ports: Vec<String>,
     /// What is odd about the settings, and allowed.
     pub warnings: Vec<String>,
 }
@@ -317,6 +319,7 @@ impl Config {
             log_dir,
             visitors: Visitors::new(&settings.list("cors"), &settings.list("host-whitelist")),
             protected: Protected::default(),
+            open_ports: tls::open_ports(settings, machine.key.is_some()),
             warnings,
         })
     }

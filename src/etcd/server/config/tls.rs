@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use proa_base::settings::{Settings, checks};
+use proa_base::exposure;
+use proa_base::settings::{Settings, Source};
 use proa_etcd_api::url;
 use proa_transport::listener::Listen;
 use proa_transport::tls::server::{PeerTls, ServerRules, ServerTls, Versions};
@@ -119,48 +120,26 @@ const PEERS: Names = Names {
     folder: "fixtures/peer",
 };
 
-/// Settings by which people close a port themselves. With one of them the cluster's key does not count there.
-const OWN: [&str; 3] = ["cert-file", "trusted-ca-file", "auto-tls"];
+/// The value of a setting that does not have its default.
+fn changed(settings: &Settings, name: &str) -> Option<String> {
+    (settings.source(name) != Source::Default).then(|| settings.get(name).to_owned())
+}
 
 /// The file of the cluster's key, if that closes the port whose settings have this prefix.
 pub(super) fn key_file(settings: &Settings, prefix: &str, machine: &Machine) -> Option<PathBuf> {
-    let key = machine.key.as_ref().filter(|_| own_setting(settings, prefix).is_none());
-    key.map(|key| key.file.clone())
+    let is_replaced = exposure::replaces_key(&|name| changed(settings, name), prefix).is_some();
+    machine.key.as_ref().filter(|_| !is_replaced).map(|key| key.file.clone())
 }
 
-/// The setting that replaces the cluster key at the port whose settings have this prefix.
-fn own_setting(settings: &Settings, prefix: &str) -> Option<&'static str> {
-    OWN.into_iter().find(|name| {
-        let value = settings.get(&format!("{prefix}{name}"));
-        !value.is_empty() && !checks::FALSE.contains(&value)
-    })
+/// A message for each port that does not authenticate its clients.
+pub(super) fn open_ports(settings: &Settings, has_key: bool) -> Vec<String> {
+    exposure::of_store(&|name| changed(settings, name), "--", has_key)
 }
 
 /// A warning for each port at which certificate settings replace the cluster key and do not authenticate
 /// every client. Such a port gives everybody who reaches it full access to the store.
 pub fn unauthenticated_ports(settings: &Settings) -> Vec<String> {
-    let warning = |(names, flags): (&Names, &[&str])| {
-        let Names { prefix, kind, .. } = names;
-        let replaced_by = own_setting(settings, prefix)?;
-        let urls: Vec<String> = flags.iter().flat_map(|flag| settings.list(flag)).collect();
-        let is_plain = |text: &&String| url::parse(text).is_ok_and(|url| !url.encrypted);
-        let (why, remedy) = match urls.iter().find(is_plain) {
-            Some(url) => (format!("{url} does not use TLS"), "use https:// URLs only".to_owned()),
-            None if file(settings, &format!("{prefix}trusted-ca-file")).is_none() => (
-                "no client certificate is required".to_owned(),
-                format!("set --{prefix}trusted-ca-file and --{}", names.client_cert_auth),
-            ),
-            None => return None,
-        };
-        Some(format!(
-            "the {kind} port is unauthenticated: --{prefix}{replaced_by} replaces the cluster \
-             key there and {why}, so anybody who reaches it can become root on every machine; \
-             {remedy}, or remove --{prefix}{replaced_by}"
-        ))
-    };
-    let ports: [(&Names, &[&str]); 2] =
-        [(&CLIENTS, &["listen-client-urls", "listen-client-http-urls"]), (&PEERS, &["listen-peer-urls"])];
-    ports.into_iter().filter_map(warning).collect()
+    open_ports(settings, true)
 }
 
 /// The plan for the client port; `None` when nothing closes it.

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use proa_base::net;
+use proa_base::{exposure::Permission, net};
 use proa_etcd_api::url::{self, Address};
 use proa_transport::reject::{Reason, reject};
 use proa_transport::tls::{Pass, Stream, read_keys};
@@ -13,28 +13,31 @@ use proa_transport::{Socket, host};
 
 const REFUSAL: &str = "client certificate required: this proxy runs on a machine with a cluster key and \
     forwards unauthenticated requests only from that machine; connect to a member with --identity FILE";
+const NOT_OPEN: &str = "this proxy runs on a machine without a cluster key, and forwards requests to its store \
+    only from that machine. To allow others, set the kernel parameter proa.open";
 
 /// Refuses an unauthenticated client of another host if one of `endpoints` would take it for a
 /// local program.
 pub(crate) async fn guard(client: &mut Stream<Socket>, endpoints: &[String]) -> io::Result<()> {
-    if client.socket().is_from_here() || !requires_authentication() {
+    if client.socket().is_from_here() {
         return Ok(());
     }
+    let Some(refusal) = refusal() else { return Ok(()) };
     for endpoint in endpoints {
         if is_local(endpoint).await {
-            reject(client, Reason::Forbidden, REFUSAL).await;
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, REFUSAL));
+            reject(client, Reason::Forbidden, refusal).await;
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal));
         }
     }
     Ok(())
 }
 
-/// Whether this machine has a cluster key without `open`. A key that this user cannot read counts.
-fn requires_authentication() -> bool {
+/// The reason why this machine requires authentication, if it does. A key that this user cannot read counts.
+fn refusal() -> Option<&'static str> {
     match Pass::of_machine() {
-        Ok(None) => false,
-        Ok(Some(pass)) => !read_keys(pass.file()).is_ok_and(|keys| keys.takes_open),
-        Err(_) => true,
+        Ok(None) => (Permission::current() == Permission::Denied).then_some(NOT_OPEN),
+        Ok(Some(pass)) => (!read_keys(pass.file()).is_ok_and(|keys| keys.takes_open)).then_some(REFUSAL),
+        Err(_) => Some(REFUSAL),
     }
 }
 

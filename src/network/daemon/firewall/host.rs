@@ -137,11 +137,14 @@ fn reconcile(netfilter: &Netfilter, policy: Policy, verified: &mut Option<(Host,
         links: links::all().context("list the network interfaces")?,
         podman_bridges: podman_bridges(),
         restrictions: load(user_data::FILE).context("read the servers of the user data")?.unwrap_or_default(),
+        address: proa_base::machine::advertised_address().ok(),
+        peers: proa_base::peer_addresses::all(),
     };
     let current = (host, netfilter.generation().context("read the nftables rules")?);
     if verified.as_ref() == Some(&current) {
         return Ok(());
     }
+    status::set_public_peer_ports(current.0.has_public_peer_ports());
     let (tables, policy) = (host::plan(&current.0), current.0.policy.clone());
     let read = || netfilter.content(libc::NFPROTO_INET, &host::TABLES).context("read the nftables rules");
     let script = tables.iter().map(Table::render).collect();

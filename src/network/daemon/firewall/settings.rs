@@ -1,9 +1,10 @@
 //! The `firewall.*` settings.
 
 use proa_base::cmdline;
+use proa_base::safe_defaults::{self, SafeDefault};
 use proa_base::settings::{Program, review, setting};
 use proa_network_client::Error;
-use proa_network_model::ruleset::policy::{Forward, Networks, Policy, parse_networks, parse_ports};
+use proa_network_model::ruleset::policy::{Forward, Networks, Peers, Policy, parse_networks, parse_ports};
 
 /// The table of settings.
 pub const PROGRAM: Program = Program {
@@ -30,6 +31,13 @@ pub const PROGRAM: Program = Program {
             "more ports, also published ones, to restrict to those networks, such as 22,161/udp",
             |value| parse_ports(value).map(drop),
         ),
+        setting(
+            "peer-networks",
+            "",
+            "hosts that may connect to the ports between machines: cluster, all, or comma-separated networks in \
+             addition to the cluster's (default: cluster, or all on a machine that 0.2.0 or older has installed)",
+            |value| value.parse::<Peers>().map(drop),
+        ),
     ],
 };
 
@@ -50,7 +58,14 @@ pub fn load(args: &[String]) -> Result<(Policy, Vec<String>), Error> {
         forward: settings.parsed("forward"),
         cluster_networks: Networks(parse_networks(settings.get("cluster-networks")).map_err(Error::Refused)?),
         cluster_ports: parse_ports(settings.get("cluster-ports")).map_err(Error::Refused)?,
+        peers: match settings.given("peer-networks") {
+            None if !safe_defaults::applies(SafeDefault::PeerPorts) => Peers::Inherited,
+            _ => settings.parsed("peer-networks"),
+        },
     };
+    if policy.restricts_ports() && settings.given("peer-networks").is_some_and(|it| it != "cluster") {
+        ignored.push("firewall.peer-networks has no effect with firewall.cluster-networks".to_owned());
+    }
     if !policy.restricts_ports() && !policy.cluster_ports.is_empty() {
         ignored.push("firewall.cluster-ports has no effect without firewall.cluster-networks".to_owned());
     }

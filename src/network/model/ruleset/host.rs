@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use proa_fleet_model::service::network::Protocol;
 
 use super::{
-    policy::{Forward, Policy, is_interface_name},
+    policy::{CLUSTER_UDP_PORTS, Forward, Peers, Policy, is_interface_name},
     user_data::{self, Restriction},
 };
 use crate::{INTERFACE_PREFIX, VETH_PREFIX as VETH, nftables::Table};
@@ -44,6 +44,25 @@ pub struct Host {
     pub podman_bridges: BTreeSet<String>,
     /// The servers of the user data.
     pub restrictions: Vec<Restriction>,
+    /// The machine's address in the cluster.
+    pub address: Option<IpAddr>,
+    /// The addresses of the known machines and members.
+    pub peers: BTreeSet<IpAddr>,
+}
+
+impl Host {
+    /// Whether the ports between machines are open on a public address, although the operator has not chosen that.
+    pub fn has_public_peer_ports(&self) -> bool {
+        let is_public = |address: IpAddr| match address {
+            IpAddr::V4(it) => !is_private(address) && !it.is_loopback() && !it.is_link_local(),
+            // Source: RFC 4291, global unicast addresses.
+            IpAddr::V6(it) => it.segments()[0] >> 13 == 1,
+        };
+        let mut addresses = self.links.iter().flat_map(|link| &link.addresses);
+        self.policy.peers == Peers::Inherited
+            && !self.policy.restricts_ports()
+            && addresses.any(|it| is_public(it.addr()))
+    }
 }
 
 /// The tables of [`TABLES`].
@@ -57,6 +76,8 @@ pub fn plan(host: &Host) -> [Table; 2] {
     }
     if host.policy.restricts_ports() {
         cluster_ports(&mut table, &host.policy, &bridges);
+    } else if let Peers::Cluster(networks) = &host.policy.peers {
+        peer_ports(&mut table, host, &networks.0, &bridges);
     }
     [table, user_data::plan(&host.restrictions)]
 }
@@ -191,6 +212,37 @@ fn private_addresses(table: &mut Table, host: &Host, bridges: &BTreeSet<&str>) {
         ));
     }
     table.base_chain("private-addresses", "filter hook prerouting priority -160", rules);
+}
+
+/// Restricts the ports that only machines use. A private source counts even outside the machine's subnet, because
+/// providers give each machine a /32, or each zone a subnet.
+fn peer_ports(table: &mut Table, host: &Host, listed: &[IpNet], bridges: &BTreeSet<&str>) {
+    const PRIVATE: &str = "10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16";
+    let mut rules = rules![
+        "iif lo accept",
+        "ct direction reply accept",
+        "ip saddr {{ {PRIVATE} }} ip daddr {{ {PRIVATE}, 224.0.0.0/4 }} accept",
+        "ip6 saddr fc00::/7 ip6 daddr fc00::/7 accept",
+    ];
+    rules.extend(from_containers(bridges));
+    let is_own =
+        |link: &&Link| link.name != "lo" && link.addresses.iter().any(|it| Some(it.addr()) == host.address);
+    let subnets = host.links.iter().filter(is_own).flat_map(|link| &link.addresses).map(IpNet::trunc);
+    let networks: BTreeSet<IpNet> = subnets.chain(listed.iter().copied()).collect();
+    let admit =
+        |family: &str, source: String| format!("{family} saddr {source} fib saddr . iif oif exists accept");
+    rules.extend(networks.iter().map(|it| admit(family(it), it.to_string())));
+    // Without the machines that a network covers, the rules do not change with each new one.
+    let others =
+        host.peers.iter().filter(|it| !it.is_loopback() && !networks.iter().any(|net| net.contains(*it)));
+    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = others.partition(|it| it.is_ipv4());
+    let families = [("ip", v4), ("ip6", v6)].into_iter().filter(|(_, addresses)| !addresses.is_empty());
+    rules.extend(families.map(|(family, addresses)| admit(family, list(addresses))));
+    rules.extend(rules!["drop"]);
+    table.chain("peer-ports", rules);
+    let udp = list(CLUSTER_UDP_PORTS);
+    let input = rules!["tcp dport 2380 goto peer-ports", "udp dport {udp} goto peer-ports"];
+    table.base_chain("input", "filter hook input priority 0", input);
 }
 
 /// Established connections get no exception, so a change that locks the operator out is never confirmed.

@@ -11,7 +11,7 @@ use crate::{CONFIRMATION_PORT, VXLAN_PORT, WIREGUARD_PORT};
 /// The store's clients and peers, the machine API, and the usual port of fleetd's API.
 const CLUSTER_TCP_PORTS: [u16; 4] = [2379, 2380, 2387, 49153];
 /// LAN discovery, and the service network.
-const CLUSTER_UDP_PORTS: [u16; 4] = [2382, WIREGUARD_PORT, VXLAN_PORT, CONFIRMATION_PORT];
+pub(super) const CLUSTER_UDP_PORTS: [u16; 4] = [2382, WIREGUARD_PORT, VXLAN_PORT, CONFIRMATION_PORT];
 /// `IFNAMSIZ` without the terminating zero.
 const MAX_NAME_BYTES: usize = 15;
 
@@ -24,6 +24,9 @@ pub struct Policy {
     pub cluster_networks: Networks,
     /// The ports that count as the cluster's, besides the default ones.
     pub cluster_ports: BTreeSet<(Protocol, u16)>,
+    /// The hosts that may use the ports between machines, if `cluster_networks` is empty.
+    #[serde(default)]
+    pub peers: Peers,
 }
 
 impl Policy {
@@ -59,6 +62,32 @@ impl TryFrom<String> for Networks {
 impl From<Networks> for String {
     fn from(networks: Networks) -> Self {
         networks.0.iter().map(IpNet::to_string).collect::<Vec<_>>().join(",")
+    }
+}
+
+/// The value of `firewall.peer-networks`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Peers {
+    /// Any host, because an earlier release has installed the machine and the operator has not chosen.
+    #[default]
+    Inherited,
+    /// Any host.
+    All,
+    /// The cluster's machines and networks, and also these.
+    Cluster(Networks),
+}
+
+impl FromStr for Peers {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "all" => Ok(Self::All),
+            "cluster" => Ok(Self::Cluster(Networks::default())),
+            _ => parse_networks(text)
+                .map(|it| Self::Cluster(Networks(it)))
+                .map_err(|error| format!("expected cluster, all or comma-separated networks: {error}")),
+        }
     }
 }
 

@@ -78,6 +78,28 @@ fn a_private_address_accepts_only_the_interfaces_on_its_network() {
 }
 
 #[test]
+fn the_ports_between_machines_admit_the_subnet_and_the_known_machines() {
+    let links = vec![link("eth0", "", "", "192.0.2.1/24"), link("eth1", "", "", "198.51.100.1/24")];
+    let peers = ["192.0.2.2", "203.0.113.3", "2001:db8::3"].map(|it| it.parse().unwrap()).into();
+    let mut host = Host { links, peers, address: "192.0.2.1".parse().ok(), ..Host::default() };
+    assert!(host.has_public_peer_ports() && rules(&host, "input", "").is_empty());
+    host.policy.peers = "all".parse().unwrap();
+    assert!(!host.has_public_peer_ports() && rules(&host, "input", "").is_empty());
+    host.policy.peers = "203.0.113.9".parse().unwrap();
+    let want = [
+        "ip saddr 192.0.2.0/24",
+        "ip saddr 203.0.113.9/32",
+        "ip saddr { 203.0.113.3 }",
+        "ip6 saddr { 2001:db8::3 }",
+    ];
+    assert_eq!(
+        rules(&host, "peer-ports", "fib"),
+        want.map(|it| format!("{it} fib saddr . iif oif exists accept"))
+    );
+    assert_eq!(rules(&host, "input", "goto peer-ports").len(), 2);
+}
+
+#[test]
 fn a_bridge_with_another_kind_of_port_is_not_trusted_like_containers() {
     let links = vec![
         link("apps", "bridge", "", ""),

@@ -44,6 +44,11 @@ async fn listen(address: &str) -> TcpListener {
 /// Answers requests at `address` until `stop`, and then those under way: to everybody, unless the
 /// cluster's key has made a `door`.
 pub async fn serve(address: String, door: Option<Door>, store: Arc<Store>, stop: impl Future<Output = ()>) {
+    if let Err(error) =
+        proa_base::exposure::check_listener("update.fleetlock-listen", &address, door.is_some())
+    {
+        return tracing::error!("not listening: {error}");
+    }
     let mut stop = std::pin::pin!(stop);
     let listener = tokio::select! {
         listener = listen(&address) => listener,
