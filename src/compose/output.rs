@@ -29,6 +29,13 @@ impl Project {
         for (name, service) in self.root.map("services") {
             let Some(fields) = model["services"][name].as_object_mut() else { continue };
             fields.retain(|_, value| !value.is_null());
+            // Docker Compose omits `read_only: false`, without which a relative file is read-only here.
+            let mounts = fields.get_mut("volumes").and_then(Json::as_array_mut).into_iter().flatten();
+            for (printed, mount) in mounts.zip(service.list("volumes")) {
+                if let Some(read_only) = mount.get("read_only").filter(|_| mount.text("type") == "bind") {
+                    printed["read_only"] = to_json(read_only, &Kind::Bool);
+                }
+            }
             let kind = schema::SERVICE.field("x-proa").unwrap_or(&Kind::Any);
             fields.extend(service.get("x-proa").map(|it| ("x-proa".to_owned(), to_json(it, kind))));
         }

@@ -114,3 +114,12 @@ fn errors_name_the_line_and_cause_but_no_value() {
         service(keys).assert_refused(&format!("compose.yaml:{want}"));
     }
 }
+
+#[test]
+fn the_printed_file_keeps_an_explicit_rw() {
+    for (option, want) in [(":rw", Some("read_only: false")), (":ro", Some("read_only: true")), ("", None)] {
+        let fixture = service(&format!("volumes: ['./a:/a{option}']")).with("a", "");
+        let printed = crate::load(&fixture.options, &fixture, &mut Vec::new()).unwrap().to_yaml();
+        assert_eq!(printed.find("read_only").and_then(|at| printed[at..].lines().next()), want, "{printed}");
+    }
+}
