@@ -160,7 +160,8 @@ pub fn explain(cluster: &Cluster) -> BTreeMap<UnitName, Obstacle> {
 
 /// The obstacle of a unit whose data is on a machine that is down.
 fn absent_pin(cluster: &Cluster, name: &UnitName) -> Option<Obstacle> {
-    cluster.pin(name).filter(|pin| !cluster.machines().contains_key(pin)).map(Obstacle::Pinned)
+    let (pin, obstacle) = crate::world::anchor(cluster, name)?;
+    (!cluster.machines().contains_key(&pin)).then_some(obstacle)
 }
 
 /// The reason for each unit that waits, as the engine has published it. If the engine does not do that, they

@@ -59,6 +59,17 @@ impl UnitPlan {
     }
 }
 
+/// The units that the pin of a follower may hold on its machine, depending on this key.
+fn held_units(cluster: &Cluster, key: &Key) -> Vec<UnitName> {
+    let units: Vec<UnitName> = match key {
+        Key::Unit(unit) => vec![unit.clone()],
+        Key::Body(hash) => cluster.users_of(*hash).cloned().collect(),
+        Key::Catalog(CatalogKey::Volume(id)) => pinned_unit(id).into_iter().collect(),
+        _ => Vec::new(),
+    };
+    units.iter().flat_map(|unit| cluster.peers_of(unit)).cloned().collect()
+}
+
 impl Planner {
     /// Starts over with a cluster that was read in full. The timers keep running.
     pub fn reset(&mut self, cluster: &Cluster) {
@@ -78,7 +89,9 @@ impl Planner {
         };
         let existed = exists(cluster);
         self.services.invalidate(cluster, &key);
+        self.scheduler.dirty_units.extend(held_units(cluster, &key));
         cluster.apply_parsed(Ok(key.clone()), &event);
+        self.scheduler.dirty_units.extend(held_units(cluster, &key));
         self.services.invalidate(cluster, &key);
         let came_or_went = existed != exists(cluster);
         let Scheduler { dirty_units, dirty_machines, .. } = &mut self.scheduler;

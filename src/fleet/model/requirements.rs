@@ -39,8 +39,8 @@ pub struct Requirements {
     pub replaces: Vec<Glob>,
     /// On every machine that matches, not on one.
     pub global: bool,
-    /// Stays on the first machine that it is scheduled on. This is the default if it writes to a volume, and
-    /// neither a machine nor another unit determines its place.
+    /// Stays on the first machine that it is scheduled on. This is the default if it writes to a volume,
+    /// unless it is global or names its machine. The units in its `MachineOf=` then stay there too.
     pub pin: bool,
     /// The cluster-wide lock that its machine must hold to run it.
     pub lock: Option<String>,
@@ -174,8 +174,7 @@ impl Requirements {
                 .or(boolean("AtMostOnce", values(Key::AtMostOnce))?.then(|| name.to_string())),
             secrets: words(&values(Key::Secret)).map(secret).collect::<Result<_, _>>()?,
         };
-        let is_free =
-            !requirements.global && requirements.machine_id.is_none() && requirements.machine_of.is_empty();
+        let is_free = !requirements.global && requirements.machine_id.is_none();
         requirements.pin |= is_free && values(Key::Pin).is_empty() && local_data(file).is_some();
         requirements.check_combination()?;
         Ok(requirements)

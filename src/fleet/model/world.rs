@@ -32,6 +32,9 @@ pub enum Obstacle {
     /// `Pin=`.
     #[error("it is pinned to its data on machine {}; to start it elsewhere, run fleetctl unpin", .0.short())]
     Pinned(MachineId),
+    /// The pin of a unit that has this one in its `MachineOf=`.
+    #[error("its follower {0} is pinned to its data; to start both elsewhere, run fleetctl unpin {0}")]
+    PinnedFollower(UnitName),
     /// `Secret=`, `AtMostOnce=` or `Lock=`.
     #[error("no eligible machine runs a release that supports secrets and locks")]
     Unsupported,
@@ -70,6 +73,13 @@ pub enum Obstacle {
 
 fn because(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(" ({reason})") }
+}
+
+/// The machine to which data ties a unit, and the obstacle on all others. Its own pin comes first.
+pub(crate) fn anchor(cluster: &Cluster, name: &UnitName) -> Option<(MachineId, Obstacle)> {
+    let of_follower =
+        || cluster.pinned_follower(name).map(|(unit, pin)| (pin, Obstacle::PinnedFollower(unit.clone())));
+    cluster.pin(name).map(|pin| (pin, Obstacle::Pinned(pin))).or_else(of_follower)
 }
 
 /// The way in which a machine is found. Both ways find the same one.
@@ -163,10 +173,8 @@ impl<'a> World<'a> {
         let Some(usable) = self.layout.usable.get(&machine) else {
             return Some(Obstacle::NoMachine);
         };
-        if asks.pin
-            && let Some(pin) = self.cluster.pin(name).filter(|pin| *pin != machine)
-        {
-            return Some(Obstacle::Pinned(pin));
+        if let Some((_, obstacle)) = anchor(self.cluster, name).filter(|(pin, _)| *pin != machine) {
+            return Some(obstacle);
         }
         let is_older_release =
             || self.cluster.machines()[&machine].as_ref().is_some_and(|it| !it.is_supported());
@@ -239,8 +247,8 @@ impl<'a> World<'a> {
 
     /// The only machines that can accept a unit, and the nearest obstacle that any other machine can have.
     fn shortlist(&self, name: &UnitName, asks: &Requirements) -> Option<(BTreeSet<Rank>, Obstacle)> {
-        let (machines, obstacle) = if let Some(pin) = self.cluster.pin(name) {
-            (vec![pin], Obstacle::Pinned(pin))
+        let (machines, obstacle) = if let Some((pin, obstacle)) = anchor(self.cluster, name) {
+            (vec![pin], obstacle)
         } else if let Some(only) = &asks.machine_id {
             (self.with_prefix(only), Obstacle::NotTheMachine(only.clone()))
         } else {

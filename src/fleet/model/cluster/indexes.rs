@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proa_base::ids::MachineId;
 
 use super::{Cluster, Placement, remove_inner, remove_member};
-use crate::registry::{Key, Revision};
+use crate::registry::{DesiredState, Key, Revision};
 use crate::suspicion::MIN_QUORUM;
 use crate::unit_file::UnitHash;
 use crate::unit_name::UnitName;
@@ -20,6 +20,9 @@ pub(super) struct Indexes {
     /// The number of placements that refer to each body.
     references: BTreeMap<UnitHash, usize>,
     machines_of: BTreeMap<UnitName, BTreeSet<MachineId>>,
+    /// The units that name each unit in `MachineOf=`, and the reverse.
+    followers: BTreeMap<UnitName, BTreeSet<UnitName>>,
+    peers: BTreeMap<UnitName, Vec<UnitName>>,
     absent: BTreeSet<MachineId>,
     /// The machines that cannot reach each machine, with the quorum that they require.
     votes: BTreeMap<MachineId, BTreeMap<MachineId, usize>>,
@@ -60,6 +63,10 @@ impl Cluster {
     pub(super) fn reindex(&mut self, key: &Key) {
         if let Key::Body(hash) = key {
             self.review_body(*hash);
+            Vec::from_iter(self.users_of(*hash).cloned()).iter().for_each(|name| self.review_peers(name));
+        }
+        if let Key::Unit(name) = key {
+            self.review_peers(name);
         }
         if let Key::Machine(voter) = key {
             for (suspect, quorum) in self.votes_of(*voter) {
@@ -73,6 +80,35 @@ impl Cluster {
                 self.indexes.absent.remove(id);
             }
         }
+    }
+
+    fn review_peers(&mut self, name: &UnitName) {
+        let peers =
+            Vec::from_iter(self.requirements(name).into_iter().flat_map(|asks| &asks.machine_of).cloned());
+        for old in self.indexes.peers.remove(name).into_iter().flatten() {
+            remove_member(&mut self.indexes.followers, &old, name);
+        }
+        for peer in &peers {
+            self.indexes.followers.entry(peer.clone()).or_default().insert(name.clone());
+        }
+        if !peers.is_empty() {
+            self.indexes.peers.insert(name.clone(), peers);
+        }
+    }
+
+    /// The units that a unit follows through `MachineOf=`, directly or not.
+    pub(crate) fn peers_of(&self, name: &UnitName) -> BTreeSet<&UnitName> {
+        reachable(&self.indexes.peers, name)
+    }
+
+    /// A pinned unit that follows this one, directly or not, and its machine. It could not follow anywhere else.
+    pub(crate) fn pinned_follower(&self, name: &UnitName) -> Option<(&UnitName, MachineId)> {
+        self.requirements(name).filter(|asks| !asks.global && asks.machine_id.is_none())?;
+        let is_wanted = |unit: &&UnitName| {
+            self.known_unit(unit).is_some_and(|known| known.record.desired != DesiredState::Inactive)
+        };
+        let followers = reachable(&self.indexes.followers, name).into_iter();
+        followers.filter(is_wanted).find_map(|unit| Some((unit, self.pin(unit)?)))
     }
 
     /// Call this before a machine's record changes.
@@ -130,4 +166,16 @@ impl Cluster {
     pub(crate) fn absent(&self) -> &BTreeSet<MachineId> {
         &self.indexes.absent
     }
+}
+
+/// The units to which a path of `edges` leads from `start`.
+fn reachable<'a, Units>(edges: &'a BTreeMap<UnitName, Units>, start: &UnitName) -> BTreeSet<&'a UnitName>
+where
+    &'a Units: IntoIterator<Item = &'a UnitName>,
+{
+    let (mut found, mut queue) = (BTreeSet::new(), Vec::from_iter(edges.get(start)));
+    while let Some(units) = queue.pop() {
+        queue.extend(units.into_iter().filter(|unit| found.insert(*unit)).filter_map(|unit| edges.get(unit)));
+    }
+    found
 }

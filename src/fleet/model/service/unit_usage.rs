@@ -118,19 +118,10 @@ pub(crate) fn sources(name: &UnitName, file: &UnitFile) -> Vec<String> {
 
 /// The warnings of `fleetctl start` and `load` about a plain unit.
 pub fn warnings(name: &UnitName, file: &UnitFile) -> Vec<String> {
-    let Ok(asks) = Requirements::of(name, file) else { return Vec::new() };
     let ignored = OPTIONS.iter().filter(|option| last_value(file, option).is_some());
-    let mut warnings: Vec<String> = ignored
+    ignored
         .map(|option| format!("Unit {name} has {option}=, which has an effect only with fleetctl up."))
-        .collect();
-    let follows = !asks.machine_of.is_empty() && last_value(file, "Pin").is_none();
-    if let Some(source) = local_data(file).filter(|_| follows) {
-        warnings.push(format!(
-            "Unit {name} writes to the volume {source}, but follows another unit without that data. To keep both \
-             with the data, add Pin=true to the [X-Fleet] section of the unit in its MachineOf=."
-        ));
-    }
-    warnings
+        .collect()
 }
 
 /// The warning about a timer that may be scheduled apart from the unit that it starts.

@@ -290,7 +290,7 @@ pub fn stays_in_drain(cluster: &Cluster, unit: &UnitName) -> bool {
             return replica.phase == Phase::Completed
                 || catalog.version(service, replica.version).is_some_and(|version| is_bound(&version.spec));
         }
-        if cluster.pin(unit).is_some() {
+        if crate::world::anchor(cluster, unit).is_some() {
             return true;
         }
         let asks = cluster.units().get(unit).and_then(|unit| unit.requirements.as_ref().ok());

@@ -243,6 +243,11 @@ fn add_unit(cluster: &Cluster, operation: &mut Operation, unit: &UnitName) -> Re
             "{unit} would not follow its data; expected Pin=true, and no other option that ties it to its machine"
         ));
     }
+    if let Some((follower, _)) = cluster.pinned_follower(unit).filter(|_| operation.machines().len() > 1) {
+        return Err(format!(
+            "{follower} is pinned to its own data, and could not follow {unit}; if that data is disposable, give it Pin=false"
+        ));
+    }
     for name in cluster.units().keys() {
         let is_user =
             name == unit || cluster.requirements(name).is_some_and(|it| it.machine_of.contains(unit));

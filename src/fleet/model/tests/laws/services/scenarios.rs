@@ -326,6 +326,27 @@ fn a_pinned_plain_unit_stays_until_it_is_unpinned() {
 }
 
 #[test]
+fn a_follower_that_writes_to_a_volume_keeps_its_peers_with_the_data() {
+    let mut world = Simulation::new(3);
+    let writer = "MachineOf=proxy.service\n[Service]\nExecStartPre=/usr/bin/docker run -v rows:/data db";
+    for (unit, options) in [("app", ""), ("proxy", "MachineOf=app.service"), ("db", writer)] {
+        world.store.add_unit(unit, options, DesiredState::Launched);
+    }
+    world.settle();
+    world.store.cordon(1, true);
+    assert_eq!(cordon(&world.store.cluster, machine(1)).unwrap().remaining, []);
+    world.settle();
+    assert_eq!(world.store.places(), "app@1 db@1 proxy@1");
+    world.partition(1);
+    world.settle();
+    assert_eq!(world.store.places(), "app@1 db@1 proxy@1");
+    assert!(explain(&world.store.cluster)[&name("app")].to_string().ends_with("fleetctl unpin db.service"));
+    world.apply(commands::unpin(&world.store.cluster, "db", None)).unwrap();
+    world.settle();
+    assert_eq!(world.store.places(), "app@2 db@2 proxy@2");
+}
+
+#[test]
 fn machines_of_an_earlier_release_get_no_replicas_secrets_or_locks() {
     let mut world = Simulation::new(2);
     world.store.put(&crate::store::machine_key(1), br#"{"version":"0.1.0"}"#);

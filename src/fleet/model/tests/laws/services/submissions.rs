@@ -1,11 +1,11 @@
 //! The checks of `fleetctl up`, and unit files as services.
 
 use proa_fleet_model::requirements::Requirements;
+use proa_fleet_model::service::from_unit;
 use proa_fleet_model::service::login::Registry;
 use proa_fleet_model::service::network::{Protocol, PublishedPort};
 use proa_fleet_model::service::spec::{Condition, Definition};
 use proa_fleet_model::service::submit::Options;
-use proa_fleet_model::service::{from_unit, unit_usage};
 use proa_fleet_model::unit_file::UnitFile;
 
 use super::simulation::{Simulation, database, named, service, web};
@@ -78,12 +78,10 @@ fn the_data_of_a_unit_file_pins_a_service_and_a_plain_unit() {
         assert_eq!(sources.join(" "), want, "{text}");
         let file = |option: &str| UnitFile::parse(&format!("{text}\n[X-Fleet]\n{option}")).unwrap();
         let is_pinned = |option| Requirements::of(&name("s"), &file(option)).unwrap().pin;
-        assert_eq!(is_pinned(""), !want.is_empty(), "{text}");
-        for option in ["Pin=false", "Global=true", "MachineID=0123abcd", "MachineOf=a.service"] {
+        assert_eq!(["", "MachineOf=a.service"].map(is_pinned), [!want.is_empty(); 2], "{text}");
+        for option in ["Pin=false", "Global=true", "MachineID=0123abcd"] {
             assert!(!is_pinned(option), "{text} {option}");
         }
-        let warnings = |option| unit_usage::warnings(&name("s"), &file(option)).len();
-        assert_eq!((warnings(""), warnings("MachineOf=a.service")), (0, sources.len()), "{text}");
     }
 }
 
