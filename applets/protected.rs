@@ -1,9 +1,12 @@
 //! The parts of the store that apps and containers may not touch, as the modules that own them name them.
 
+use std::collections::BTreeSet;
+
 use proa_base::settings::{Program, read_file};
 use proa_base::{cmdline, text};
-use proa_etcd_server::Protected;
-use proa_fleet_model::service::records::CatalogKey;
+use proa_etcd_server::{Protected, ServiceRecords};
+use proa_fleet_model::service::network::Access;
+use proa_fleet_model::service::records::{CatalogKey, ServiceRecord};
 use proa_fleet_registry::config::{CONFIG_FILE, PROGRAM as FLEETD};
 use proa_update_model::reboot::{lease, semaphore};
 use proa_update_server::config::PROGRAM as OMAHAD;
@@ -45,8 +48,16 @@ fn with(line: &str, fleet_file: &str, env: &dyn Fn(&str) -> Option<String>) -> P
         );
     let reservation_keys =
         fleet.iter().map(|prefix| format!("{prefix}{}", CatalogKey::StorePrefixes)).collect();
+    let records: BTreeSet<String> = fleet.iter().map(|prefix| format!("{prefix}services/")).collect();
+    let services = Some(ServiceRecords { prefixes: records.into_iter().collect(), quota: stack_quota });
     let prefixes = fixed.into_iter().map(str::to_owned).chain(fleet).chain(omaha).collect();
-    Protected { prefixes, v2_prefixes: vec![semaphore::PREFIX.to_owned()], reservation_keys }
+    Protected { prefixes, v2_prefixes: vec![semaphore::PREFIX.to_owned()], reservation_keys, services }
+}
+
+/// Only a service that has asked for the store gives its stack a quota. One that version 0.2 has deployed does not.
+fn stack_quota(stored: &[u8]) -> Option<(String, Option<u64>)> {
+    let ServiceRecord { stack, network, .. } = serde_json::from_slice(stored).ok()?;
+    network.access?.contains(&Access::Store).then(|| (stack.to_string(), network.store_quota_bytes))
 }
 
 #[cfg(test)]

@@ -232,6 +232,7 @@ pub static SERVICE: Kind = Object(&[
         ("schedule", Text),
         ("stateful", Explicit(&Bool)),
         ("store_prefixes", ONE_OR_MORE),
+        ("store_quota", Explicit(&Bytes)),
         ("readiness", READINESS),
         ("backup", BACKUP),
         ("routes", Explicit(&List(&ROUTE))),

@@ -8,6 +8,7 @@ mod lifecycle;
 mod names;
 mod secrets;
 mod store_prefixes;
+mod store_quota;
 mod units;
 
 use proa_test_support::userland::Machine;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use proa_etcd_api::{STACK_QUOTAS_KEY, etcdserverpb::RangeRequest};
 use proa_fleet_model::registry::{PREFIX, Revision};
 use proa_fleet_registry::{cache::Cache, mirror::Mirror};
 use proa_machine_api::Result;
@@ -29,6 +30,10 @@ pub async fn read(daemon: &Daemon, query: Option<String>) -> Result<View> {
     let now_unix_s = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let mut view =
         MIRROR.read(registry, move |mirror| View::of(&mirror.cluster, mirror.revision.0, now_unix_s)).await?;
+    let request = RangeRequest { key: STACK_QUOTAS_KEY.into(), ..RangeRequest::default() };
+    if let Some(report) = daemon.client()?.range(request).await?.kvs.pop() {
+        view.store_quotas = serde_json::from_slice(&report.value).unwrap_or_default();
+    }
     // The updater has its own store settings, and may have none.
     let (locks, rollouts) = tokio::join!(probe(add_locks(daemon, &mut view)), probe(rollouts(daemon)));
     if let Err(error) = locks.and(rollouts.map(|rollouts| view.rollouts = rollouts)) {

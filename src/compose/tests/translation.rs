@@ -31,6 +31,9 @@ fn keys_become_fields_of_the_definition() {
         ("network_mode: host\ndns: 10.0.0.1",  OPTIONS, json!(["--network=host", "--dns=10.0.0.1"])),
         ("init: true",                         "/spec/network/access", json!([])),
         ("x-proa: {access: link-local, store_prefixes: /a/}", "/spec/network/access", json!(["store", "link-local"])),
+        ("x-proa: {access: store, store_quota: 2m}", "/spec/network/storeQuotaBytes", json!(2 << 20)),
+        ("x-proa: {access: store, store_quota: 1k}\n\n  b: {image: b, network_mode: 'service:web', x-proa: {access: store, store_quota: 2k}}",
+            "/spec/network/storeQuotaBytes", json!(2048)),
         ("network_mode: host",                 "/spec/placement/maxPerMachine", json!(1)),
         ("networks: [host]\n\nnetworks: {host: {external: true}}", OPTIONS, json!(["--network=host"])),
         ("ports: ['53:5353/udp', '[::]:53:5353/udp']", "/spec/network/ports", json!([{"published": 53, "target": 5353, "protocol": "udp"}])),
@@ -209,6 +212,7 @@ fn unsupported_keys_are_refused_with_line_and_reason() {
     let cases = [
         ("pid: container:a",                  "4: services.web.pid: sharing another container's namespace"),
         ("network_mode: container:a",         "4: services.web.network_mode: expected a service of this project"),
+        ("x-proa: {access: store, store_quota: 0}", "4: services.web.x-proa.store_quota: expected a positive size"),
         ("x-proa: {store_prefixes: [/a]}",    "4: services.web.x-proa.store_prefixes: invalid prefix \"/a\""),
         ("x-proa: {store_prefixes: /a/}\nnetwork_mode: host", "4: services.web.x-proa.store_prefixes: the store recognizes"),
         ("x-proa: {routes: [{url: 'http://a', allow: 10.0.0.5/8}]}", "4: services.web.x-proa.routes: 10.0.0.5/8 has host bits"),

@@ -188,6 +188,7 @@ impl Service<'_> {
         network::translate(&mut self);
         network::store_prefixes(&mut self);
         network::access(&mut self);
+        network::store_quota(&mut self);
         routes::translate(&mut self);
         mounts::translate(&mut self);
         shipping::secrets_and_configs(&mut self);

@@ -91,6 +91,20 @@ pub fn access(service: &mut Service) {
     service.spec.network.access = Some(service.node.list(KEY).iter().map(parse).chain(implied).collect());
 }
 
+/// The quota of the service's stack. That of a sidecar goes to its owner later.
+pub fn store_quota(service: &mut Service) {
+    const KEY: &str = "x-proa.store_quota";
+    let Some((node, bytes)) = service.node.get(KEY).zip(service.node.int(KEY)) else { return };
+    let network = &mut service.spec.network;
+    match u64::try_from(bytes) {
+        Ok(0) | Err(_) => service.refuse_at(node, KEY, "expected a positive size, such as 256m"),
+        Ok(bytes) if network.access.as_ref().is_some_and(|all| all.contains(&Access::Store)) => {
+            network.store_quota_bytes = Some(bytes);
+        }
+        Ok(_) => service.ignore(KEY, "it applies only to a service with store in x-proa.access"),
+    }
+}
+
 fn host_network(service: &mut Service) {
     service.option("network", "host");
     service.ignore("ports links", "the container uses the machine's network");

@@ -119,6 +119,8 @@ fn join(sidecar: &mut Definition, owner: &mut Definition) {
     if let (Some(asked), Some(all)) = (sidecar.spec.network.access.take(), &mut owner.spec.network.access) {
         all.extend(asked);
     }
+    let quota = &mut owner.spec.network.store_quota_bytes;
+    *quota = sidecar.spec.network.store_quota_bytes.take().max(*quota);
     owner.confidential.routes.append(&mut sidecar.confidential.routes);
     if !sidecar.spec.job {
         owner.spec.placement.constraints.extend(sidecar.spec.placement.constraints.iter().cloned());

@@ -75,6 +75,8 @@ errors! {
     FutureRevision = OutOfRange "etcdserver: mvcc: required revision is a future revision";
     /// The space quota is used up.
     NoSpace = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    /// The quota of the client's stack is used up. Upstream etcd has no such error.
+    StackQuota = ResourceExhausted "etcdserver: mvcc: database space exceeded: the stack has reached its quota; write less, or raise x-proa.store_quota";
 
     /// There is no such lease.
     LeaseNotFound = NotFound "etcdserver: requested lease not found";

@@ -76,3 +76,7 @@ pub use proa::store as command;
 ///
 /// It is the release whose answers ours are: since then members are listed to users alone.
 pub const PROTOCOL_VERSION: &str = "3.5.28";
+
+/// The key in which the leader lists the stacks that are near their quota: a JSON object that maps each to its
+/// `quota_bytes`, the `percent` of them in use, and whether it `is_throttled`. It is absent if there are none.
+pub const STACK_QUOTAS_KEY: &str = "/proa/store-quotas";

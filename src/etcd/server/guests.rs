@@ -13,7 +13,7 @@ use proa_etcd_store::Bounds;
 use proa_key::Role;
 use proa_transport::tls::server::Caller;
 
-use crate::auth::{AppQuota, Connection, Restriction};
+use crate::auth::{AppQuota, Connection, Restriction, StackQuotas};
 use crate::reservations::{App, Reservations};
 use crate::{config::Config, grpc::Front, space::Space};
 
@@ -27,13 +27,28 @@ pub struct Protected {
     pub v2_prefixes: Vec<String>,
     /// The keys that list the prefixes which stacks have reserved.
     pub reservation_keys: Vec<String>,
+    /// The records that give stacks their quotas.
+    pub services: Option<ServiceRecords>,
 }
+
+/// The records of services, whose format the store does not know.
+#[derive(Clone, Debug)]
+pub struct ServiceRecords {
+    /// The prefixes of their keys.
+    pub prefixes: Vec<String>,
+    /// The quota that one record sets.
+    pub quota: fn(&[u8]) -> Option<StackQuota>,
+}
+
+/// A stack that has a quota, and its bytes unless they are the default.
+type StackQuota = (String, Option<u64>);
 
 /// The restrictions of the roles that may not do everything.
 pub struct Guests {
     viewers: Arc<Bounds>,
     apps: Arc<Reservations>,
     quota: Arc<AppQuota>,
+    stacks: Arc<StackQuotas>,
     /// Where programs of this machine reach the store.
     here: Option<String>,
 }
@@ -44,7 +59,8 @@ impl Guests {
         let here = config.advertise_client_urls.first().map(|url| url.replacen("https://", "http://", 1));
         let apps = Arc::new(Reservations::new(config.protected.clone()));
         let quota = Arc::new(AppQuota::new(node, space, config.quota_bytes));
-        Self { viewers: Arc::new(Bounds::reading()), apps, quota, here }
+        let stacks = StackQuotas::start(node, &quota, config.protected.services.clone(), config.quota_bytes);
+        Self { viewers: Arc::new(Bounds::reading()), apps, quota, stacks, here }
     }
 }
 
@@ -52,7 +68,7 @@ impl Front {
     /// The services for a connection. `None` for an anonymous client of a port that no cluster key protects,
     /// unless it is a container: it gets the shared ones.
     pub fn for_caller(&self, caller: &Caller) -> Option<Arc<Self>> {
-        let Guests { viewers, apps, quota, here } = &*self.guests;
+        let Guests { viewers, apps, quota, stacks, here } = &*self.guests;
         let container = caller.stream.socket().container();
         let (role, name) = match &caller.guest {
             Some(guest) => (Some(guest.role), guest.name.clone()),
@@ -78,7 +94,11 @@ impl Front {
         // A program speaks no TLS, which the members on other machines require.
         let reached_at = || name.as_ref().map(|at| format!("http://{at}")).or_else(|| here.clone());
         let only_url = (role == Some(Role::Program)).then(reached_at).flatten();
-        let auth = self.auth.for_connection(Connection { role, name, restriction, quota });
+        let stack = match &restriction {
+            Some(Restriction::App(_, app)) => app.stack.clone().map(|stack| (stack, Arc::clone(stacks))),
+            Some(Restriction::Fixed(_)) | None => None,
+        };
+        let auth = self.auth.for_connection(Connection { role, name, restriction, quota, stack });
         Some(Arc::new(Self { auth, only_url, ..self.clone() }))
     }
 }

@@ -46,5 +46,5 @@ mod v2;
 mod visitors;
 mod watchdog;
 
-pub use guests::Protected;
+pub use guests::{Protected, ServiceRecords};
 pub use run::{RunError, run};

@@ -34,6 +34,7 @@ mod revision;
 mod scrub;
 pub mod snapshot;
 mod txn;
+pub mod usage;
 pub mod v2;
 mod view;
 mod walk;

@@ -167,7 +167,12 @@ impl Machine {
                 return Outcome::without_events(Err(error));
             }
         }
-        self.perform(view, writes, command, if requester.is_member { Raiser::Member } else { Raiser::Client })
+        let by = if requester.is_member { Raiser::Member } else { Raiser::Client };
+        let outcome = self.perform(view, writes, command, by);
+        if !requester.stack.is_empty() {
+            crate::usage::record(view, writes, &requester.stack, &outcome);
+        }
+        outcome
     }
 
     /// Applies one command of a client, whoever that is.

@@ -36,6 +36,20 @@ pub struct View {
     pub blocked_versions: BTreeMap<String, String>,
     /// The OS rollout of each update group.
     pub rollouts: Vec<Rollout>,
+    /// The stacks that are near their quota in the store.
+    pub store_quotas: BTreeMap<String, StoreQuota>,
+}
+
+/// A stack's use of the store, as the store's leader reports it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreQuota {
+    /// Its quota.
+    pub quota_bytes: u64,
+    /// The part of it that is in use, rounded down. It may be 0 for a stack that is only throttled.
+    pub percent: u64,
+    /// Whether it writes so much that the store, which is short of space, refuses it or is about to.
+    pub is_throttled: bool,
 }
 
 /// A named volume, a data directory or the pin of a plain unit.

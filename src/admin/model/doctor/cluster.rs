@@ -11,10 +11,13 @@ use super::{Findings, Observation, list};
 
 /// The default drain timeout and boot deadline together, and ten minutes for the firmware.
 const STUCK_LOCK_S: u64 = 1800;
+/// From this part of its quota on, a stack's next write may well be refused.
+const FULL_QUOTA_PERCENT: u64 = 95;
 
 pub(super) fn check(view: &View, now_unix_s: u64, findings: &mut Findings) {
     workloads(view, findings);
     unsafe_defaults(view, findings);
+    store_quotas(view, findings);
     updates(view, now_unix_s, findings);
     for (host, state) in &view.pending_certificates {
         let remedy = format!(
@@ -75,6 +78,25 @@ fn unsafe_defaults(view: &View, findings: &mut Findings) {
         if let Some(names) = list(affected.map(|it| &it.name)) {
             let remedy = format!("{remedy}, and deploy them again with the current fleetctl up");
             findings.warning("unsafe-default", format!("these services {cause}: {names}"), remedy);
+        }
+    }
+}
+
+fn store_quotas(view: &View, findings: &mut Findings) {
+    for (stack, usage) in &view.store_quotas {
+        let quota = format!("its quota of {:.1} MiB", usage.quota_bytes as f64 / f64::from(1 << 20));
+        let (cause, remedy) = match usage.is_throttled {
+            true => (
+                format!("writes more than {quota} per hour, and the store is nearly full"),
+                "make it write less",
+            ),
+            false => (format!("uses {}% of {quota} in the store", usage.percent), "delete some of its keys"),
+        };
+        let cause = format!("the stack {stack} {cause}");
+        let remedy = format!("{remedy}, or raise x-proa.store_quota and run fleetctl up");
+        match usage.is_throttled || usage.percent >= FULL_QUOTA_PERCENT {
+            true => findings.error("store-quota", cause, remedy),
+            false => findings.warning("store-quota", cause, remedy),
         }
     }
 }

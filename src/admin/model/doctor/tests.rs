@@ -1,7 +1,7 @@
 //! Thresholds and false alarms. `tests/machine/operations` injects the faults into real machines.
 
 use proa_machine_api::status::{Member, NEEDS_REBOOT, Status};
-use proa_machine_api::view::Lock;
+use proa_machine_api::view::{Lock, StoreQuota};
 
 use super::*;
 
@@ -43,6 +43,12 @@ fn a_dead_machine_is_not_also_a_broken_link() {
     check("dead-member unreachable-machine", |it, _| {
         (it.checks, it.machines[1].status) = ([("a".into(), checks)].into(), None)
     });
+}
+
+#[test]
+fn a_stack_near_its_quota_is_reported() {
+    let usage = StoreQuota { quota_bytes: 1 << 20, percent: 80, is_throttled: false };
+    check("store-quota", |_, view| view.store_quotas = [("shop".into(), usage)].into());
 }
 
 #[test]

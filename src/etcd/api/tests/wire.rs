@@ -139,8 +139,9 @@ fn commands_keep_their_numbers_in_stored_logs() {
     }
     let auth = Command { op: Some(Op::Auth(AuthChange::default())) };
     assert_eq!(fields(&auth), "12:len");
-    let requester = Requester { user: "x".to_owned(), auth_revision: 1, is_member: true };
-    assert_eq!(fields(&requester), "1:len 2:int 3:int");
+    let requester =
+        Requester { user: "x".to_owned(), auth_revision: 1, is_member: true, stack: "s".to_owned() };
+    assert_eq!(fields(&requester), "1:len 2:int 3:int 4:len");
     let proposal =
         Proposal { id: 1, command: Some(Command::default()), requester: Some(Requester::default()) };
     assert_eq!(fields(&proposal), "1:int 2:len 3:len");

@@ -23,14 +23,16 @@ use crate::space::Space;
 
 /// The part of the capacity that apps may fill.
 const LIMIT_PERCENT: u64 = 90;
-/// The part that they may reach if every member has as much in flight as this one.
-const PEAK_PERCENT: u64 = 95;
+/// The part for a stack that writes more than its quota per hour. History is compacted from half of the capacity on.
+const HEAVY_WRITER_PERCENT: u64 = 70;
+/// The part that they may reach in addition if every member has as much in flight as this one.
+const PEAK_PERCENT: u64 = 5;
 /// Below this part, a measurement is reused for [`MEASUREMENT_TTL`].
 const RELAXED_PERCENT: u64 = 75;
 const MEASUREMENT_TTL: Duration = Duration::from_millis(100);
 /// Longest wait for other writes; less than the 5 s that clients wait.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A write whose result is unknown counts for one to two such periods: longer than a proposal lives.
 const ABANDONED_PERIOD: Duration = Duration::from_secs(10);
 /// Bytes of one database entry beside its key and value, rounded up.
@@ -66,6 +68,13 @@ struct Usage {
     abandoned_bytes: [u64; 2],
 }
 
+/// How much of the store a write may fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Share {
+    Apps,
+    HeavyWriter,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Admit,
@@ -83,9 +92,13 @@ impl Usage {
         self.completed_bytes + self.in_flight_bytes + self.abandoned_bytes.iter().sum::<u64>()
     }
 
-    fn judge(&self, cost_bytes: u64) -> Verdict {
+    fn judge(&self, cost_bytes: u64, share: Share) -> Verdict {
+        let percent = match share {
+            Share::Apps => LIMIT_PERCENT,
+            Share::HeavyWriter => HEAVY_WRITER_PERCENT,
+        };
         let fits =
-            |bytes: u64| self.fits(bytes, LIMIT_PERCENT) && self.fits(bytes * self.members, PEAK_PERCENT);
+            |bytes: u64| self.fits(bytes, percent) && self.fits(bytes * self.members, percent + PEAK_PERCENT);
         match (fits(cost_bytes), fits(cost_bytes + self.unmeasured_bytes())) {
             (_, true) => Verdict::Admit,
             (true, false) => Verdict::Wait,
@@ -131,8 +144,13 @@ impl AppQuota {
     /// Reserves space for `op`; `None` if it needs none.
     ///
     /// # Errors
-    /// [`EtcdError::NoSpace`], or [`EtcdError::TooManyRequests`] if other writes hold the rest for too long.
-    pub async fn reserve(self: &Arc<Self>, op: &Op) -> Result<Option<Reservation<'_>>, EtcdError> {
+    /// [`EtcdError::NoSpace`], for a heavy writer [`EtcdError::StackQuota`], or [`EtcdError::TooManyRequests`]
+    /// if other writes hold the rest for too long.
+    pub async fn reserve(
+        self: &Arc<Self>,
+        op: &Op,
+        share: Share,
+    ) -> Result<Option<Reservation<'_>>, EtcdError> {
         if !proa_etcd_store::takes_space(op) {
             return Ok(None);
         }
@@ -144,7 +162,7 @@ impl AppQuota {
                 // One lock for both decisions: a merge must not end between the measurement and a refusal.
                 let mut state = self.state();
                 let now = Instant::now();
-                match self.try_reserve(&mut state, bytes, now) {
+                match self.try_reserve(&mut state, bytes, share, now) {
                     Verdict::Admit => {
                         return Ok(Some(Reservation { quota: self, bytes, is_complete: false }));
                     }
@@ -153,6 +171,7 @@ impl AppQuota {
                     }
                     Verdict::Wait => {}
                     Verdict::Full => match state.merges.step(arrived, now) {
+                        Step::Refuse if share == Share::HeavyWriter => return Err(EtcdError::StackQuota),
                         Step::Refuse => return Err(EtcdError::NoSpace),
                         Step::Wait => {}
                         Step::MergeAll => self.merge(&mut state, 0, now),
@@ -164,7 +183,14 @@ impl AppQuota {
         }
     }
 
-    fn try_reserve(&self, state: &mut State, bytes: u64, now: Instant) -> Verdict {
+    /// Whether the database has come close to the share of heavy writers, or exceeds it.
+    pub fn is_tight(&self) -> bool {
+        let mut usage = Usage::default();
+        self.measure(&mut usage);
+        !usage.fits(0, HEAVY_WRITER_PERCENT - PEAK_PERCENT)
+    }
+
+    fn try_reserve(&self, state: &mut State, bytes: u64, share: Share, now: Instant) -> Verdict {
         let State { usage, measured, rotated, merges } = state;
         if now.saturating_duration_since(*rotated) >= ABANDONED_PERIOD {
             (usage.abandoned_bytes, *rotated) = ([0, usage.abandoned_bytes[0]], now);
@@ -174,7 +200,7 @@ impl AppQuota {
             self.measure(usage);
             *measured = Some(now);
         }
-        let verdict = usage.judge(bytes);
+        let verdict = usage.judge(bytes, share);
         if verdict == Verdict::Admit {
             usage.in_flight_bytes += bytes;
             // A large write makes enough garbage to be worth a merge.
@@ -264,6 +290,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_heavy_writer_leaves_space_for_other_apps() {
+        let usage = Usage { capacity_bytes: 1000, members: 1, stored_bytes: 650, ..Usage::default() };
+        assert_eq!(
+            [50, 51].map(|bytes| usage.judge(bytes, Share::HeavyWriter)),
+            [Verdict::Admit, Verdict::Full]
+        );
+    }
+
+    #[test]
     fn apps_leave_a_reserve_however_many_write_at_once() {
         #[rustfmt::skip]
         let rows = [
@@ -277,9 +312,9 @@ mod tests {
         ];
         for (name, members, stored_bytes, in_flight_bytes, cost_bytes, want) in rows {
             let usage = Usage { capacity_bytes: 1000, members, stored_bytes, ..Usage::default() };
-            assert_eq!(Usage { in_flight_bytes, ..usage }.judge(cost_bytes), want, "{name}");
+            assert_eq!(Usage { in_flight_bytes, ..usage }.judge(cost_bytes, Share::Apps), want, "{name}");
             assert_eq!(
-                Usage { abandoned_bytes: [0, in_flight_bytes], ..usage }.judge(cost_bytes),
+                Usage { abandoned_bytes: [0, in_flight_bytes], ..usage }.judge(cost_bytes, Share::Apps),
                 want,
                 "{name}"
             );

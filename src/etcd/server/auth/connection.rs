@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use proa_etcd_api::command::Requester;
+use proa_etcd_api::EtcdError;
+use proa_etcd_api::command::{Requester, command::Op};
 use proa_etcd_store::auth::ROOT;
 use proa_etcd_store::{AuthState, Bounds};
 use proa_key::Role;
 
-use super::AppQuota;
+use super::app_quota::{AppQuota, Reservation, Share};
 use super::audit::Actor;
+use super::stack_quota::{Admission, StackQuotas};
 use crate::reservations::{App, Reservations};
 
 /// The source of a connection's [`Bounds`].
@@ -31,9 +33,49 @@ pub struct Connection {
     pub restriction: Option<Restriction>,
     /// The share of the store that it may fill.
     pub quota: Option<Arc<AppQuota>>,
+    /// Its stack, if it is a replica.
+    pub stack: Option<(String, Arc<StackQuotas>)>,
+}
+
+/// The space for one write in the quotas that apply to it.
+pub struct Reserved<'a> {
+    apps: Option<Reservation<'a>>,
+    _stack: Option<Admission>,
+}
+
+impl Reserved<'_> {
+    /// Ends the reservation with the result of its proposal.
+    pub fn end<T>(self, result: &Result<T, EtcdError>) {
+        if let Some(reservation) = self.apps {
+            reservation.end(result);
+        }
+    }
 }
 
 impl Connection {
+    /// Reserves space for `op`.
+    ///
+    /// # Errors
+    /// As [`StackQuotas::admit`] and [`AppQuota::reserve`].
+    pub async fn reserve(&self, op: &Op) -> Result<Reserved<'_>, EtcdError> {
+        let admission = match &self.stack {
+            Some((stack, quotas)) => quotas.admit(stack, op).await?,
+            None => None,
+        };
+        let is_heavy_writer = admission.as_ref().is_some_and(|it| it.is_heavy_writer);
+        let apps = match (&self.stack, &self.quota) {
+            (Some((_, quotas)), _) if is_heavy_writer => quotas.apps.reserve(op, Share::HeavyWriter).await?,
+            (_, Some(quota)) => quota.reserve(op, Share::Apps).await?,
+            (_, None) => None,
+        };
+        Ok(Reserved { apps, _stack: admission })
+    }
+
+    /// Names the client's stack in a proposal, which is then charged to it.
+    pub fn attribute(&self, by: Requester) -> Requester {
+        Requester { stack: self.stack.as_ref().map(|(stack, _)| stack.clone()).unwrap_or_default(), ..by }
+    }
+
     /// The name of an identity: the certificate of an operator, a viewer or an app.
     fn identity(&self) -> Option<&str> {
         self.name.as_deref().filter(|_| matches!(self.role, Some(Role::Operator | Role::Viewer | Role::App)))
@@ -55,7 +97,7 @@ impl Connection {
             Some(_) => ROOT,
             None => return None,
         };
-        Some(Requester { user: user.to_owned(), auth_revision: auth.revision(), is_member: false })
+        Some(Requester { user: user.to_owned(), auth_revision: auth.revision(), ..Requester::default() })
     }
 
     /// The caller of a request of the etcd user `login`, which is empty without one.

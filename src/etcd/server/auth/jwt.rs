@@ -214,7 +214,7 @@ impl Jwt {
         }
         let user = claims["username"].as_str()?.to_owned();
         let auth_revision = seconds(&claims["revision"]).filter(|revision| *revision >= 0.0)? as u64;
-        Some(Requester { user, auth_revision, is_member: false })
+        Some(Requester { user, auth_revision, ..Requester::default() })
     }
 }
 
@@ -342,7 +342,7 @@ mod tests {
     const TTL: Duration = Duration::from_secs(60);
 
     fn alice() -> Requester {
-        Requester { user: "alice".to_owned(), auth_revision: 7, is_member: false }
+        Requester { user: "alice".to_owned(), auth_revision: 7, ..Requester::default() }
     }
 
     fn jwt(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Jwt {

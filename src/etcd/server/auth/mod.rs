@@ -11,6 +11,8 @@ mod jwt;
 mod passwords;
 mod pem;
 mod reclaim;
+mod stack_meter;
+mod stack_quota;
 mod tokens;
 
 use std::sync::Arc;
@@ -29,6 +31,7 @@ pub(crate) use connection::{Connection, Restriction};
 pub use jwt::{Jwt, JwtOptions};
 use passwords::Passwords;
 pub use passwords::TooLong;
+pub(crate) use stack_quota::StackQuotas;
 use tokens::Tokens;
 
 /// How often a request is let in anew, or a password looked at again, because
@@ -192,7 +195,7 @@ impl Auth {
         let named = |ClientName(name): &ClientName| Requester {
             user: name.clone(),
             auth_revision: auth.revision(),
-            is_member: false,
+            ..Requester::default()
         };
         Ok(self
             .connection
@@ -257,7 +260,8 @@ impl Auth {
             Op::Auth(_) | Op::Alarm(_) => self.connection.is_administration_audited(&by.user),
             _ => self.connection.is_audited(&by.user),
         };
-        if !is_audited && self.bounds().is_none() && !self.node.is_auth_enabled() {
+        let is_unrestricted = self.connection.stack.is_none() && self.bounds().is_none();
+        if !is_audited && is_unrestricted && !self.node.is_auth_enabled() {
             return self.node.propose(Command { op: Some(op) }).await;
         }
         // Boxed, to keep the future of the path above small.
@@ -269,15 +273,13 @@ impl Auth {
         let refused = |error: &EtcdError| actor.begin(audit::actions(&op, None)).refused(error.text());
         let admit = || self.check(by, &proa_etcd_store::auth::needs::command(&op), &self.node.view());
         let mut admitted = admit().inspect_err(refused)?;
-        let reservation = match &self.connection.quota {
-            Some(quota) => quota.reserve(&op).await.inspect_err(refused)?,
-            None => None,
-        };
+        let reservation = self.connection.reserve(&op).await.inspect_err(refused)?;
         let mut pending = is_audited.then(|| actor.begin(audit::actions(&op, None)));
         let mut tries_left = TRIES;
         let answer = loop {
             tries_left -= 1;
-            match self.node.propose_for(Some(admitted), Command { op: Some(op.clone()) }).await {
+            let by = self.connection.attribute(admitted);
+            match self.node.propose_for(Some(by), Command { op: Some(op.clone()) }).await {
                 // Users or permissions changed on the way: nothing was done,
                 // and the state here is now the one that it was refused by.
                 Err(EtcdError::AuthOldRevision) if tries_left > 0 => match admit() {
@@ -293,9 +295,7 @@ impl Auth {
         if let Some(pending) = pending {
             pending.end(&answer);
         }
-        if let Some(reservation) = reservation {
-            reservation.end(&answer);
-        }
+        reservation.end(&answer);
         answer
     }
 
@@ -345,7 +345,7 @@ impl Auth {
             }
             if let Some(jwt) = &self.jwt {
                 let (user, auth_revision) = (user.to_owned(), checked_revision);
-                let owner = Requester { user, auth_revision, is_member: false };
+                let owner = Requester { user, auth_revision, ..Requester::default() };
                 // As etcd, a member without a private key cannot log anybody in.
                 return jwt.sign(&owner, now_s()).ok_or(EtcdError::AuthFailed);
             }

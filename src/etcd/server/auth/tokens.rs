@@ -42,7 +42,7 @@ impl Tokens {
     pub fn add(&self, granted: TokenGranted) {
         let now = Instant::now();
         let TokenGranted { user, digest, revision } = granted;
-        let owner = Requester { user, auth_revision: revision, is_member: false };
+        let owner = Requester { user, auth_revision: revision, ..Requester::default() };
         let mut known = self.known();
         if known.len() >= MAX_TOKENS {
             make_room(&mut known, now);

@@ -5,7 +5,9 @@ use std::time::Instant;
 
 use http::{Method as Verb, Response, StatusCode};
 use proa_etcd_api::EtcdError;
-use proa_etcd_api::command::{Command, V2Event, V2Write, command::Op, v2_event::Action, v2_write::Kind};
+use proa_etcd_api::command::{
+    Command, Requester, V2Event, V2Write, command::Op, v2_event::Action, v2_write::Kind,
+};
 use proa_etcd_api::v2::request::{self, Method, Wish};
 use proa_etcd_api::v2::{V2Code, V2Error, json, path};
 use proa_etcd_store::{Reply, v2 as store};
@@ -109,7 +111,8 @@ async fn change(
     no_value_on_success: bool,
 ) -> Result<Response<Body>, V2Error> {
     let connection = front.auth.connection();
-    let event = match connection.quota.is_some() || connection.is_audited(login) {
+    let has_quota = connection.quota.is_some() || connection.stack.is_some();
+    let event = match has_quota || connection.is_audited(login) {
         true => Box::pin(propose_checked(front, login, write)).await?,
         false => propose(front, write).await?,
     };
@@ -122,17 +125,12 @@ async fn propose_checked(front: &Arc<Front>, login: &str, write: V2Write) -> Res
     let connection = front.auth.connection();
     let (actor, action) = (connection.actor(login), describe(&write));
     let op = Op::V2Write(write);
-    let reserved = match &connection.quota {
-        Some(quota) => quota.reserve(&op).await,
-        None => Ok(None),
-    };
+    let reserved = connection.reserve(&op).await;
     let reservation = reserved.inspect_err(|error| actor.refused(&action, error.text())).map_err(internal)?;
     let operation = action.0;
     let pending = connection.is_audited(login).then(|| actor.begin(vec![action]));
-    let reply = submit(front, op).await;
-    if let Some(reservation) = reservation {
-        reservation.end(&reply);
-    }
+    let reply = submit(front, Some(connection.attribute(Requester::default())), op).await;
+    reservation.end(&reply);
     match (pending, &reply) {
         (None, _) => {}
         (Some(pending), Ok(Reply::V2(Err(error)))) => pending.refused(&format!("{:?}", error.code)),
@@ -186,10 +184,10 @@ pub async fn get(front: &Arc<Front>, path: Vec<u8>, recursive: bool) -> (Result<
 
 /// Has a change agreed on.
 pub async fn propose(front: &Arc<Front>, write: V2Write) -> Result<Arc<V2Event>, V2Error> {
-    event_of(submit(front, Op::V2Write(write)).await)
+    event_of(submit(front, None, Op::V2Write(write)).await)
 }
 
-async fn submit(front: &Front, op: Op) -> Result<Reply, EtcdError> {
+async fn submit(front: &Front, by: Option<Requester>, op: Op) -> Result<Reply, EtcdError> {
     if front.space.refuses(&op) {
         return Err(EtcdError::NoSpace);
     }
@@ -197,7 +195,7 @@ async fn submit(front: &Front, op: Op) -> Result<Reply, EtcdError> {
     if command.encoded_len() > front.limits.request_bytes {
         return Err(EtcdError::RequestTooLarge);
     }
-    front.node.propose(command).await
+    front.node.propose_for(by, command).await
 }
 
 fn event_of(reply: Result<Reply, EtcdError>) -> Result<Arc<V2Event>, V2Error> {

@@ -20,6 +20,6 @@ pub use history::{HISTORY_BYTES, Past, Rules, Watch, past};
 pub(crate) use import::{ImportedTree, import, skip_indexes};
 pub(crate) use keys::{ALL, ALL_END};
 pub use keys::{EVENTS, EVENTS_END, NODES, event as event_key, split_event};
-pub(crate) use read::asks_users;
+pub(crate) use read::{asks_users, load};
 pub use read::{get, get_file, head, next_expiry, seconds_left};
 pub(crate) use tree::{expire, write};

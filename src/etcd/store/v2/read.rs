@@ -110,7 +110,7 @@ pub(super) fn with_ttl(node: V2Node, now_ns: i64) -> V2Node {
 }
 
 /// A node by its path.
-pub(super) fn load(view: &dyn View, at: &[u8]) -> Option<V2Node> {
+pub(crate) fn load(view: &dyn View, at: &[u8]) -> Option<V2Node> {
     if is_root(at) {
         return Some(V2Node { key: at.to_vec().into(), dir: true, ..V2Node::default() });
     }

@@ -36,6 +36,7 @@ pub(super) fn fields(
         ("routes", a.network.routes != b.network.routes || before.routes != after.routes),
         ("networks", a.network.networks != b.network.networks),
         ("access", a.network.access != b.network.access),
+        ("store quota", a.network.store_quota_bytes != b.network.store_quota_bytes),
         ("store prefixes", a.store_prefixes != b.store_prefixes),
         ("stateful", a.stateful != b.stateful),
         ("schedule", a.schedule != b.schedule),

@@ -29,6 +29,9 @@ pub struct Network {
     /// list, and keeps all of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<BTreeSet<Access>>,
+    /// Its stack's quota in the store, unless that is the default or another service sets a larger one.
+    #[serde(rename = "storeQuotaBytes", skip_serializing_if = "Option::is_none")]
+    pub store_quota_bytes: Option<u64>,
 }
 
 /// A destination that a replica reaches only if its service asks for it.

@@ -104,7 +104,7 @@ impl Store {
     /// `user`, known as of now.
     pub(super) fn now(&self, user: &str) -> Requester {
         let auth_revision = self.machine.auth().revision();
-        Requester { user: user.to_owned(), auth_revision, is_member: false }
+        Requester { user: user.to_owned(), auth_revision, ..Requester::default() }
     }
 }
 

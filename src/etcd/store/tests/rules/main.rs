@@ -10,6 +10,7 @@ mod kv;
 mod leases;
 mod refusals;
 mod txn;
+mod usage;
 mod values;
 
 use proa_etcd_api::EtcdError;
