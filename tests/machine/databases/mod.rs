@@ -2,4 +2,5 @@
 
 mod namespaces;
 pub mod postgres;
+mod released;
 mod replicas;

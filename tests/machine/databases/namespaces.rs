@@ -44,7 +44,7 @@ fn downtime(database: &Postgres, index: usize, since: &str) -> (f64, f64) {
 
 /// Asks for the reboots at the same time, and boots each machine once it is off. A machine releases the lock before
 /// its replica is healthy, and the next one must wait for that.
-fn reboot(database: &mut Postgres, indexes: &[usize]) -> Option<usize> {
+pub(super) fn reboot(database: &mut Postgres, indexes: &[usize]) -> Option<usize> {
     let since = database.run("date +%s");
     for index in indexes {
         database.wait_for(*index, "systemd-run locksmithctl reboot");
