@@ -18,6 +18,8 @@ const DEPENDENCIES: [&str; 9] =
 const PULL: &str = "/usr/lib/proa/pull-image";
 /// How a file begins that the generator made.
 const MARK: &str = "# Made by podman of ";
+/// Like [`MARK`], for a file to which fleetd has added options.
+const EXTENDED_MARK: &str = "# Made by fleetd of ";
 
 /// The unit that a word names: `web.service` for `web.container`, and any other word as it is.
 pub fn as_service(word: &str) -> String {
@@ -175,12 +177,18 @@ pub fn refusal(complaints: &str, folder: &str) -> String {
     text.split(&format!(" in {folder}")).next().unwrap_or(text).to_owned()
 }
 
+/// The text of a file that stands for the one with the hash `origin`, and has more options.
+pub(crate) fn extended(origin: UnitHash, file: &UnitFile) -> String {
+    format!("{EXTENDED_MARK}{origin}, as {}\n{}", file.hash(), file.render())
+}
+
 /// The hash of the text that a unit file on a machine stands for, or `None` for what is no unit file.
 ///
 /// A generated file that somebody has changed stands for itself.
 pub fn origin(text: &str) -> Option<UnitHash> {
     let own = UnitFile::parse_stored(text).ok()?.hash();
-    let made = text.strip_prefix(MARK).and_then(|rest| rest.lines().next()?.split_once(", as "));
+    let marked = text.strip_prefix(MARK).or_else(|| text.strip_prefix(EXTENDED_MARK));
+    let made = marked.and_then(|rest| rest.lines().next()?.split_once(", as "));
     let of = made.filter(|(_, hash)| *hash == own.to_string()).and_then(|(origin, _)| origin.parse().ok());
     Some(of.unwrap_or(own))
 }

@@ -54,3 +54,25 @@ fn unit_files_and_jobs_are_deployed_and_their_journals_are_merged() {
         &["stored unencrypted", "shop-migrate: completed", "shop-app: running"],
     );
 }
+
+#[test]
+fn a_plain_unit_does_not_start_without_its_disk() {
+    let Some(cluster) = Cluster::start(1, "") else { return };
+    let machine = &cluster.machines[0];
+    machine.import_busybox("bb");
+    let disk = |options: &str| {
+        let unit = format!("[Mount]\nWhat=tmpfs\nWhere=/srv/disk\nType=tmpfs\nOptions={options}\n");
+        machine.write("/etc/systemd/system/srv-disk.mount", unit);
+        machine.ask("systemctl daemon-reload");
+    };
+    disk("size=invalid");
+    machine.write(
+        "/root/db.service",
+        "[Service]\nExecStart=/usr/bin/docker run --rm --init -v /srv/disk/db:/db bb sh -c 'touch /db/rows; sleep 9999'\n",
+    );
+    machine.ask("fleetctl start --no-block /root/db.service");
+    machine.wait_for("journalctl -u db.service | grep 'Dependency failed' || [ -e /srv/disk/db ]");
+    machine.ask("[ ! -e /srv/disk/db ]");
+    disk("size=1m");
+    machine.wait_for("fleetctl start --no-block db.service; mountpoint /srv/disk && [ -e /srv/disk/db/rows ]");
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proa_fleet_model::service::unit_usage::render_with_disks;
 use proa_fleet_model::{agent::Action, quadlet::is_container, unit_name::UnitName};
 
 use super::{Agent, Error};
@@ -35,7 +36,7 @@ impl<M: systemd::ServiceManager> Agent<M> {
                 let text = if is_container(name, file) {
                     self.generator.generate(name, file).await?
                 } else {
-                    file.render()
+                    render_with_disks(file)
                 };
                 if on_disk.get(name).is_some_and(|on_disk| on_disk.has_file) {
                     self.unlink(name).await?;

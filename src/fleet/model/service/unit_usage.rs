@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use super::container_unit::option;
 use super::from_unit::{OPTIONS, varies_by_instance};
 use crate::requirements::{Requirements, last_value};
 use crate::unit_file::UnitFile;
@@ -31,6 +32,8 @@ const SYSTEM_PATHS: [&str; 15] = [
 pub(super) struct Usage {
     /// The volumes and directories that it can write to.
     pub written: BTreeSet<String>,
+    /// The volumes and directories that its containers mount, also read-only.
+    mounted: BTreeSet<String>,
     /// Whether it binds a host port or has a fixed container name, so that a machine can run only one.
     pub is_exclusive: bool,
 }
@@ -84,6 +87,7 @@ impl Usage {
         };
         let is_data =
             |source: &&str| !SYSTEM_PATHS.iter().any(|system| Path::new(source).starts_with(system));
+        self.mounted.extend(source.filter(is_data).map(str::to_owned));
         self.written.extend(source.filter(is_data).filter(|_| !is_read_only).map(str::to_owned));
         self.is_exclusive |= match name {
             "-p" | "--publish" => value.contains(':'),
@@ -97,6 +101,21 @@ impl Usage {
 /// A volume or directory that a unit writes to.
 pub(crate) fn local_data(file: &UnitFile) -> Option<String> {
     Usage::of(file).written.pop_first()
+}
+
+/// The file for systemd, which requires the disks of the directories that the unit's containers mount. Otherwise
+/// `docker run` would create an empty directory in place of a missing disk. systemd does the same for
+/// `StateDirectory=`, and Quadlet for its volumes.
+pub fn render_with_disks(file: &UnitFile) -> String {
+    // `RequiresMountsFor=` expands specifiers, but no variables.
+    let is_path = |it: &&String| it.starts_with('/') && !it.contains(['$', '\\', '"', '\'', '`']);
+    let mounted = Usage::of(file).mounted;
+    let disks =
+        Vec::from_iter(mounted.iter().filter(is_path).map(|it| option("Unit", "RequiresMountsFor", it)));
+    if disks.is_empty() {
+        return file.render();
+    }
+    crate::quadlet::extended(file.hash(), &UnitFile::of_checked([file.options(), &disks].concat()))
 }
 
 /// The volumes and directories that a plain unit writes to, unless only its machine can expand their names.

@@ -86,6 +86,24 @@ fn the_data_of_a_unit_file_pins_a_service_and_a_plain_unit() {
 }
 
 #[test]
+fn a_unit_requires_the_disks_that_its_containers_mount() {
+    #[rustfmt::skip]
+    let cases = [
+        ("-v /srv/db:/db --mount type=bind,src=/mnt/%i,dst=/a,ro", "/mnt/%i /srv/db"),
+        ("-v data:/db -v /var/run/docker.sock:/s -v /srv/$NAME:/a", ""),
+    ];
+    for (flags, want) in cases {
+        let text = format!("[Unit]\nDescription=db\n[Service]\nExecStart=/usr/bin/docker run {flags} db");
+        let file = UnitFile::parse(&text).unwrap();
+        let installed = unit_usage::render_with_disks(&file);
+        let parsed = UnitFile::parse(&installed).unwrap();
+        assert_eq!(Vec::from_iter(parsed.values("Unit", "RequiresMountsFor")).join(" "), want);
+        // Otherwise the agent would replace it for ever.
+        assert_eq!(proa_fleet_model::quadlet::origin(&installed), Some(file.hash()), "{flags}");
+    }
+}
+
+#[test]
 fn a_unit_file_that_cannot_be_a_service_is_refused() {
     for (line, want) in [
         ("[X-Fleet]\nReplicas=many", "Replicas=many: expected a whole number"),
