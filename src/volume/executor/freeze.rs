@@ -1,4 +1,4 @@
-//! Freezes the containers that write to some volumes.
+//! Freezes the containers that write to some volumes, and the units whose `StateDirectory=` is among them.
 //!
 //! `backup-freeze@SECONDS.service` freezes them, and thaws them when it stops for any reason. The freeze therefore
 //! ends in time even if this process dies or hangs. Only one freeze may be in progress on a machine.
@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use proa_system::systemd;
+use proa_volume_model::source;
+
 use crate::place::Place;
 use crate::users::{self, Reach};
 use crate::{Error, RUNTIME_DIRECTORY, Result, child};
@@ -16,6 +19,8 @@ use crate::{Error, RUNTIME_DIRECTORY, Result, child};
 /// The unit reads the paths of the `cgroup.freeze` files from this one, in [`RUNTIME_DIRECTORY`].
 const LIST_FILE: &str = "frozen";
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+/// The parent of each `StateDirectory=`. Source: systemd.exec(5).
+const STATE_ROOT: &str = "/var/lib";
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A freeze in progress. Dropping it thaws the containers.
@@ -40,7 +45,27 @@ fn cgroups(places: &[Place]) -> Result<BTreeSet<PathBuf>> {
             all.insert(Path::new(CGROUP_ROOT).join(writer.cgroup));
         }
     }
+    // The check of a source keeps Proa's own daemons out, which include this process.
+    let may_be_state =
+        |it: &&str| source::contains(STATE_ROOT, it) && source::is_host_path(it) && source::check(it).is_ok();
+    let directories = Vec::from_iter(places.iter().map(|it| it.source.as_str()).filter(may_be_state));
+    if !directories.is_empty() {
+        let units = systemd::show("ControlGroup,StateDirectory", &["*.service"])
+            .map_err(Error::io("list the units"))?;
+        all.extend(state_owners(&units, &directories));
+    }
     Ok(all)
+}
+
+/// The cgroups of the running units that keep their state in one of some directories, from `systemctl show`.
+fn state_owners(units: &str, directories: &[&str]) -> Vec<PathBuf> {
+    let is_inside =
+        |name: &str| directories.iter().any(|it| source::contains(it, &format!("{STATE_ROOT}/{name}")));
+    let owners = units
+        .split("\n\n")
+        .filter(|it| systemd::property(it, "StateDirectory").split_whitespace().any(is_inside));
+    let cgroups = owners.filter_map(|it| systemd::property(it, "ControlGroup").strip_prefix('/'));
+    cgroups.map(|it| Path::new(CGROUP_ROOT).join(it)).collect()
 }
 
 /// A cgroup that has been removed has no processes either.
@@ -112,5 +137,17 @@ impl Drop for Freeze {
         if !self.own.is_empty() {
             let _ = end();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    #[test]
+    fn only_a_running_unit_with_its_state_in_the_data_is_frozen() {
+        let units = "ControlGroup=/db.service\nStateDirectory=other db/wal\n\nControlGroup=\nStateDirectory=db\n\n\
+                     ControlGroup=/dbus.service\nStateDirectory=dbus\n\nControlGroup=/web.service\nStateDirectory=\n";
+        assert_eq!(super::state_owners(units, &["/var/lib/db"]), [Path::new("/sys/fs/cgroup/db.service")]);
     }
 }

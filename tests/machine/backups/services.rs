@@ -180,3 +180,20 @@ volumes: {{data: , init: , media: , busy: }}"
     operator.expect_error("proactl backup restore -y shop_media --volume copy", "restic");
     machine.ask("docker run --rm -v copy:/copy bb ls /copy/t/kept");
 }
+
+#[test]
+fn a_program_outside_a_container_is_saved_at_one_instant() {
+    let Some(site) = Site::start(1) else { return };
+    let (operator, machine) = (&site.operator, &site.machines[0]);
+    // At any instant, `a` has as many lines as `z`, or one more.
+    machine.write("/srv/writer", "cd /var/lib/rows; while :; do echo >>a; echo >>z; sleep 0.001; done");
+    machine.ask("mkdir /var/lib/rows; cd /var/lib/rows; head -c 20000000 /dev/zero >m");
+    operator.write("rows.service", "[Service]\nStateDirectory=rows\nExecStart=/bin/sh /srv/writer\n");
+    operator.run("proactl backup target set $M1:/srv/backups; fleetctl start rows.service");
+    operator.wait_for("proactl backup run rows.service", &["Saved"]);
+    machine.wait_for("journalctl -u 'backup-freeze@*' | grep Started");
+    operator.run("proactl backup restore -y rows.service --volume copy");
+    let lead = machine.ask("docker run --rm -v copy:/c bb sh -c 'echo $(($(wc -l </c/a) - $(wc -l </c/z)))'");
+    assert!(matches!(lead.trim(), "0" | "1"), "{lead}");
+    machine.ask("grep 'frozen 0' /sys/fs/cgroup$(systemctl show -P ControlGroup rows.service)/cgroup.events");
+}
