@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use proa_backup_model::api::{Origin, Request};
+use proa_backup_model::destination::check_replicas;
 use proa_backup_model::manifest::{Export, MANIFEST};
 use proa_backup_model::routes;
 use proa_backup_model::successors::{current, destination};
@@ -289,6 +290,10 @@ pub(crate) async fn run_all(
             .into());
         }
     }
+    let services = cluster.view().await?.services;
+    let counts = Vec::from_iter(services.iter().map(|it| (it.name.as_str(), it.desired)));
+    let names = Vec::from_iter(parts.iter().map(|(part, _)| part.destination.name.as_str()));
+    check_replicas(&names, volumes, &counts)?.iter().for_each(|it| eprintln!("warning: {it}"));
     for (parts, machine) in group(parts, volumes) {
         imports.push(Import::check(cluster, parts, machine).await?);
     }

@@ -261,8 +261,7 @@ impl<'a> Backups<'a> {
             wait_for_lease(self.cluster, destination::find(&machines, name)).await?;
         }
         let listed = proa_volume_operations_client::list(self.cluster).await?;
-        let view = self.cluster.view().await?;
-        let up = view.machines;
+        let up = self.cluster.view().await?.machines;
         let up = Vec::from_iter(machines.iter().filter(|it| up.iter().any(|up| up.id == it.id)).cloned());
         let selected = match subject {
             Subject::Named(name) => self.select(name)?,
@@ -337,20 +336,6 @@ impl<'a> Backups<'a> {
         }
         if parts.is_empty() {
             return Err("there is nothing to restore".into());
-        }
-        for service in
-            view.services.iter().filter(|_| matches!((&subject, into), (Subject::Named(_), Into::Original)))
-        {
-            let is_restored = |(_, it): &(String, Record)| {
-                !it.replicas.is_empty() && it.volume.users.iter().any(|user| user == service.name.as_str())
-            };
-            if service.desired > 1 && selected.iter().any(is_restored) {
-                eprintln!(
-                    "warning: {0} is running, and its other replicas may overwrite the restored data; to take it back \
-                     in time, first run fleetctl scale {0}=0",
-                    service.name
-                );
-            }
         }
         for (part, machine) in &parts {
             if settings.as_ref().is_some_and(|it| it.is_on(&machine.id)) {

@@ -191,3 +191,31 @@ pub fn check_one_machine(selected: &[(String, Record)]) -> Result<(), String> {
         None => Ok(()),
     }
 }
+
+/// Checks the replacement of some volumes' data while services run with these replica counts. Returns the warnings.
+///
+/// # Errors
+/// Several replicas of a running service get data. That happens in turn, so each would copy the present data back from
+/// a peer, or pass the old data to it.
+pub fn check_replicas(
+    names: &[&str],
+    volumes: &[Volume],
+    counts: &[(&str, u32)],
+) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
+    for (service, _) in counts.iter().filter(|(_, count)| *count > 1) {
+        let is_replaced =
+            |it: &&Volume| names.contains(&it.name.as_str()) && it.users.iter().any(|user| user == service);
+        let slots = BTreeSet::from_iter(volumes.iter().filter(is_replaced).filter_map(|it| it.slot));
+        let text = format!(
+            "{service} is running, and its other replicas may overwrite the restored data; to take it back in time, \
+             first run fleetctl scale {service}=0"
+        );
+        match slots.len() {
+            0 => {}
+            1 => warnings.push(text),
+            _ => return Err(text),
+        }
+    }
+    Ok(warnings)
+}

@@ -392,3 +392,20 @@ fn a_lost_volume_goes_to_the_machine_with_the_backups_only_if_no_other_is_suitab
         );
     }
 }
+
+#[test]
+fn several_replicas_are_restored_only_while_their_service_is_down() {
+    let volumes = [("data", 1), ("wal", 1), ("data.2", 2)].map(|(name, slot)| {
+        let volume = serde_json::json!({"name": name, "machine": "1".repeat(32), "available": true, "deleting": false,
+                                        "users": ["db"], "slot": slot});
+        serde_json::from_value(volume).unwrap()
+    });
+    let check = |names: &[&str], count| {
+        crate::destination::check_replicas(names, &volumes, &[("web", 3), ("db", count)]).map(|it| it.len())
+    };
+    assert!(check(&["data", "data.2"], 2).unwrap_err().contains("fleetctl scale db=0"));
+    assert_eq!(
+        [check(&["data", "data.2"], 0), check(&["data", "wal"], 2), check(&["copy"], 2)],
+        [Ok(0), Ok(1), Ok(0)]
+    );
+}

@@ -85,7 +85,7 @@ fn backups_follow_a_move_and_reach_back_before_a_replica() {
     let time = site.newest("shop-db");
     operator.run(&format!("fleetctl scale shop-db=2; {}; proactl backup run shop", write("2")));
     let restore = format!("proactl backup restore shop-db --time '{time}'");
-    operator.expect(&format!("{restore} --dry-run"), "first run fleetctl scale shop-db=0");
+    operator.expect_error(&format!("{restore} --yes"), "first run fleetctl scale shop-db=0");
     operator.run("fleetctl scale shop-db=0");
     operator.expect_error(&format!("{restore} --yes --to $M2"), "need different machines");
     operator.run(&format!("{restore} --yes; fleetctl scale shop-db=2"));

@@ -54,7 +54,9 @@ fn one_replica_is_moved_exported_replaced_and_deleted() {
         0,
         &["db-2 db-2", "data-2"],
     );
-    expect(machine, &format!("proactl volume import -y /srv/export && {READ}"), 0, &["db-2 kept db-2"]);
+    expect(machine, "proactl volume import -y /srv/export", 1, &["first run fleetctl scale shop-db=0"]);
+    let line = format!("proactl volume import -y --service shop-db-2 /srv/export && {READ}");
+    expect(machine, &line, 0, &["db-2 kept db-2"]);
     machine.ask("fleetctl scale shop-db=1 && fleetctl down -y --volumes shop-db");
     machine.wait_for("! fleetctl list-volumes | grep -v old-copy | grep -e data- -e files");
 }
