@@ -42,7 +42,7 @@ pub struct Up {
     /// remove the project's services that are no longer in the file
     #[argh(switch)]
     pub remove_orphans: bool,
-    /// start relative data directories empty, although another project seems to have their data
+    /// start with empty volumes, although another project or an earlier version seems to have their data
     #[argh(switch)]
     pub new_volumes: bool,
     /// do not wait for the deployment

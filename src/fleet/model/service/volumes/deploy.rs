@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use proa_volume_model::source::{self, STACKS_DIRECTORY};
 
-use super::{create_options, id, operations, replicas, repository, short_name, users};
+use super::{create_options, id, image, operations, replicas, repository, short_name, users};
 use crate::api::ApiError;
 use crate::service::catalog::Catalog;
 use crate::service::container::MountSource;
 use crate::service::name::Name;
-use crate::service::spec::{Spec, Volume};
+use crate::service::spec::{Spec, Volume, Workload};
 use crate::service::submit::Submission;
 
 /// A hash of the service, image and target for which a stack mounts a relative directory. A renamed project keeps it.
@@ -43,6 +43,9 @@ pub(crate) fn check(
     )?;
     let conflict = |reason: String| ApiError::new(409, format!("service {service}: {reason}"));
     let mut warnings = replicas::check_conversion(catalog, submission, service, spec).map_err(conflict)?;
+    if let Some(old) = old.filter(|_| !submission.options.new_volumes) {
+        check_anonymous((stack, service), old, spec).map_err(conflict)?;
+    }
     let count = submission.stack.services[service]
         .replicas
         .or(catalog.services.get(service).map(|it| it.stopped.unwrap_or(it.replicas)));
@@ -65,6 +68,21 @@ pub(crate) fn check(
         format!("{service} no longer uses the volume {id}; its data is kept for proactl volume export")
     }));
     Ok(warnings)
+}
+
+/// With several replicas, an anonymous volume is temporary, so it would replace the one that has the data.
+fn check_anonymous((stack, service): (&Name, &Name), old: &Spec, spec: &Spec) -> Result<(), String> {
+    let Workload::Container(container) = &spec.workload else { return Ok(()) };
+    for path in container.options.iter().filter_map(|it| it.strip_prefix("--volume=")) {
+        let name = image::volume_name(stack, service, path);
+        if old.volumes.iter().any(|it| it.source == name) {
+            return Err(format!(
+                "with several replicas, {path} would start empty, but its data is in the volume {name}; make the \
+                 service stateful, list the path under tmpfs, or pass --new-volumes"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// podman cannot change a volume, and would keep using the old device.

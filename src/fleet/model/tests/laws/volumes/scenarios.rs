@@ -98,6 +98,19 @@ fn an_images_volume_pins_one_replica_and_outlasts_its_stack() {
 }
 
 #[test]
+fn more_replicas_do_not_abandon_an_anonymous_volume() {
+    let (mut world, mut scaled) = (World::new(2), Definition { replicas: Some(2), ..mounting("db", &[]) });
+    let Workload::Container(container) = &mut scaled.spec.workload else { unreachable!() };
+    container.options.push("--volume=/data".into());
+    world.deploy("s-db", mounting("db", &["s_db_data"]));
+    assert!(world.refusal("s-db", scaled.clone()).contains("/data would start empty"));
+    world
+        .simulation
+        .submit(&[("s-db", scaled)], Options { new_volumes: true, ..Options::default() })
+        .unwrap();
+}
+
+#[test]
 fn a_renamed_project_and_changed_options_are_refused() {
     let (mut world, at) =
         (World::new(1), |path: &str| mounting("db", &[&format!("/var/lib/proa/stacks/{path}")]));
