@@ -191,6 +191,27 @@ fn an_nfs_volume_pins_nothing_and_is_named_after_its_export() {
 }
 
 #[test]
+fn the_only_writer_of_an_nfs_volume_never_runs_twice() {
+    #[rustfmt::skip]
+    let cases = [
+        ("volumes: ['db:/db']",                                                 true),
+        ("volumes: ['slot:/db']\nscale: 3",                                     true),
+        ("volumes: ['db:/db']\nscale: 3",                                       false),
+        ("volumes: ['db:/db:ro']",                                              false),
+        ("volumes: ['db:/db', /pinned]",                                        false),
+        ("volumes: ['db:/db']\ndeploy: {mode: global}",                         false),
+        ("volumes: ['db:/db']\ndeploy: {update_config: {order: start-first}}",  false),
+        ("volumes: ['db:/db']\nx-proa: {at_most_once: false}",                  false),
+    ];
+    let volumes = "volumes: {db: {driver_opts: {type: nfs, device: 'nas:/a'}}, \
+                   slot: {name: 'db-{{.Task.Slot}}', driver_opts: {type: nfs, device: 'nas:/{{.Task.Slot}}'}}}";
+    for (keys, want) in cases {
+        let (services, _) = service(&format!("{keys}\n\n{volumes}")).translate().unwrap();
+        assert_eq!(services["shop-web"]["spec"]["atMostOnce"] == true, want, "{keys}");
+    }
+}
+
+#[test]
 fn a_remote_volume_is_never_created_empty() {
     for volume in ["driver: glusterfs", "driver_opts: {type: cifs, o: password=$SECRET}"] {
         let keys = format!("volumes: ['db:/db']\n\nvolumes: {{db: {{{volume}}}}}");

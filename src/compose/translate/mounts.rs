@@ -95,6 +95,7 @@ pub fn translate(service: &mut Service) {
             Err(message) => service.refuse_at(item.node, KEY, message),
         }
     }
+    service.spec.at_most_once |= needs_fencing(service);
     let all = service.spec.volumes.clone();
     service
         .spec
@@ -112,6 +113,20 @@ pub fn translate(service: &mut Service) {
         service.ignore(if service.node.is_set("scale") { "scale" } else { "deploy.replicas" }, &reason);
         service.replicas = Some(1);
     }
+}
+
+/// Whether a failover could give a second writer to an NFS volume that is meant to have one. The replica on a machine
+/// that is only cut off from the cluster may still reach the server.
+fn needs_fencing(Service { node, spec, container, replicas, .. }: &Service) -> bool {
+    let is_sole_writer = |mount: &Mount| {
+        matches!(&mount.source, MountSource::Volume { name, create: Some(options) }
+            if is_nfs(options) && (*replicas <= Some(1) || name.contains(SLOT)))
+            && !mount.options.iter().any(|it| it == "ro")
+    };
+    let fails_over = spec.volumes.is_empty() && !spec.global && !spec.job;
+    let has_chosen =
+        node.get("x-proa.at_most_once").is_some() || node.text("deploy.update_config.order") == "start-first";
+    fails_over && !has_chosen && container.mounts.iter().any(is_sole_writer)
 }
 
 /// A service's mounts by target. Its own take precedence over those of `volumes_from`.
