@@ -192,7 +192,25 @@ impl<'a> Supervisor<'a> {
     fn watch(&self, probe: &Probe) -> Result<Infallible, End> {
         match probe {
             Probe::Command(command, schedule) => return self.check_health(command, *schedule),
-            Probe::Ports(ports) => self.wait_for_port(ports).and_then(|()| self.report(STATUS_HEALTHY))?,
+            Probe::RequiredPorts(ports) => {
+                if !self.wait_for_port(ports, PORT_TIMEOUT_MS)? {
+                    eprintln!(
+                        "waiting for the container to listen on one of the ports {ports:?}; if it never does, or takes \
+                         minutes, add a health check or healthcheck: {{disable: true}}"
+                    );
+                    self.wait_for_port(ports, u64::MAX)?;
+                }
+                self.report(STATUS_HEALTHY)?;
+            }
+            Probe::Ports(ports) => {
+                if !self.wait_for_port(ports, PORT_TIMEOUT_MS)? {
+                    let seconds = PORT_TIMEOUT_MS / 1000;
+                    eprintln!(
+                        "warning: no published port is open after {seconds} s; treating the container as ready"
+                    );
+                }
+                self.report(STATUS_HEALTHY)?;
+            }
             Probe::Running => self.report(STATUS_HEALTHY)?,
             Probe::Completed => {}
         }
@@ -216,24 +234,20 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    /// Reads the socket table instead of connecting, which servers log or count as an error.
-    fn wait_for_port(&self, ports: &[u16]) -> Result<(), End> {
+    /// Whether a port opens in time. Reads the socket table instead of connecting, which servers log or count as an error.
+    fn wait_for_port(&self, ports: &[u16], deadline_ms: u64) -> Result<bool, End> {
         let has_listener = |table: &&str| {
             File::open(format!("/proc/{}/net/{table}", self.container.init.pid)).is_ok_and(|file| {
                 health_check::is_listening(BufReader::new(file).lines().map_while(Result::ok), ports)
             })
         };
         while !["tcp", "tcp6"].iter().any(has_listener) {
-            if self.now_ms() >= PORT_TIMEOUT_MS {
-                let seconds = PORT_TIMEOUT_MS / 1000;
-                eprintln!(
-                    "warning: no published port is open after {seconds} s; treating the container as ready"
-                );
-                break;
+            if self.now_ms() >= deadline_ms {
+                return Ok(false);
             }
             self.sleep(health_check::startup_delay_ms(self.now_ms()) / 4)?;
         }
-        Ok(())
+        Ok(true)
     }
 
     fn check_health(&self, command: &[String], schedule: Schedule) -> Result<Infallible, End> {

@@ -76,8 +76,12 @@ fn a_replica_without_a_health_check_waits_for_its_ports() {
     #[rustfmt::skip]
     let cases = [
         ("expose: [81, 82/tcp, 83/udp]",                        Probe::Ports(vec![81, 82])),
-        ("expose: [81]\nports: ['8080:80']",                    Probe::Ports(vec![80])),
-        ("x-proa: {routes: [{url: a}]}",                        Probe::Ports(vec![90])),
+        ("expose: [81]\nports: ['8080:80']",                    Probe::RequiredPorts(vec![80])),
+        ("ports: [80]\nhealthcheck: {disable: true}",           Probe::Ports(vec![80])),
+        ("ports: [80]\nvolumes: [/data]",                       Probe::Ports(vec![80])),
+        ("ports: [80]\nx-proa: {readiness: {test: 'true'}}",    Probe::Ports(vec![80])),
+        ("ports: [80]\n\n  b: {image: b, network_mode: 'service:web'}", Probe::Ports(vec![80])),
+        ("x-proa: {routes: [{url: a}]}",                        Probe::RequiredPorts(vec![90])),
         ("x-proa: {routes: [{url: a, redirect: 'https://b'}]}", Probe::Running),
     ];
     for (keys, want) in cases {

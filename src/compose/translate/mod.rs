@@ -190,6 +190,7 @@ impl Service<'_> {
         network::access(&mut self);
         network::store_quota(&mut self);
         routes::translate(&mut self);
+        network::require_port(&mut self);
         mounts::translate(&mut self);
         shipping::secrets_and_configs(&mut self);
         lifecycle::translate(&mut self);

@@ -105,6 +105,14 @@ pub fn store_quota(service: &mut Service) {
     }
 }
 
+/// Makes an open port the condition of health, unless the service has its own or a sidecar may open the port.
+pub fn require_port(service: &mut Service) {
+    let network = &service.spec.network;
+    service.container.requires_port = !(network.ports.is_empty() && network.routes.is_empty())
+        && service.confidential.health_check.test.is_none()
+        && !sidecars::is_owner(service);
+}
+
 fn host_network(service: &mut Service) {
     service.option("network", "host");
     service.ignore("ports links", "the container uses the machine's network");

@@ -74,5 +74,22 @@ fn a_plain_unit_does_not_start_without_its_disk() {
     machine.wait_for("journalctl -u db.service | grep 'Dependency failed' || [ -e /srv/disk/db ]");
     machine.ask("[ ! -e /srv/disk/db ]");
     disk("size=1m");
-    machine.wait_for("fleetctl start --no-block db.service; mountpoint /srv/disk && [ -e /srv/disk/db/rows ]");
+    machine
+        .wait_for("fleetctl start --no-block db.service; mountpoint /srv/disk && [ -e /srv/disk/db/rows ]");
+}
+
+#[test]
+fn a_version_that_never_listens_replaces_no_replica() {
+    let Some(cluster) = Cluster::start(1, "") else { return };
+    let machine = &cluster.machines[0];
+    machine.import_busybox("bb");
+    machine.write(
+        "/shop/compose.yaml",
+        "services: {web: {image: bb, pull_policy: never, init: true, command: 'httpd -f -h /www -p $PORT', \
+         ports: ['8080:80'], deploy: {update_config: {monitor: 1s}}}}",
+    );
+    machine.ask("PORT=80 fleetctl up /shop && PORT=81 fleetctl up --no-block /shop");
+    machine.wait_for("fleetctl logs shop-web | grep 'waiting for the container to listen'");
+    expect(machine, "systemctl show -P StatusText shop-web@2 | grep -x starting", 0, &[]);
+    machine.ask("curl -f http://127.0.0.1:8080/");
 }

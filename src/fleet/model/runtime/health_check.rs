@@ -12,7 +12,7 @@ use crate::service::network::Protocol;
 /// Docker's default interval and timeout.
 const DEFAULT_MS: u64 = 30_000;
 const DEFAULT_RETRIES: u32 = 3;
-/// The time after which a container counts as ready although none of its ports is open.
+/// The time after which a container counts as ready although none of its [`Probe::Ports`] is open.
 pub const PORT_TIMEOUT_MS: u64 = 30_000;
 /// One failure is logged after this time even if it does not count, to explain a slow deploy.
 const EXPLAIN_AFTER_MS: u64 = 10_000;
@@ -23,6 +23,8 @@ pub enum Probe {
     /// This command succeeds in the container.
     Command(Vec<String>, Schedule),
     /// It listens on one of these TCP ports.
+    RequiredPorts(Vec<u16>),
+    /// It listens on one of these TCP ports, or has run for [`PORT_TIMEOUT_MS`].
     Ports(Vec<u16>),
     /// It runs.
     Running,
@@ -53,6 +55,15 @@ pub fn probe(instance: &Instance, check: &HealthCheck, image: &Value) -> Probe {
     let proxied = instance.network.routes.iter().filter(|route| route.is_proxied());
     let routed = proxied.filter_map(|route| route.port.or_else(|| exposed_port(image)));
     let ports: Vec<u16> = tcp.map(|port| port.target).chain(routed).collect();
+    let container = &instance.container;
+    // A standby may not listen, and a rollback must not interrupt a long conversion of data.
+    if container.requires_port
+        && !ports.is_empty()
+        && !container.has_readiness_check
+        && !container.writes_data()
+    {
+        return Probe::RequiredPorts(ports);
+    }
     // Not the image's ports: a worker often has the image of its web server.
     let exposed = instance.container.options.iter().filter_map(|it| it.strip_prefix("--expose="));
     let exposed = exposed.filter_map(|it| it.trim_end_matches("/tcp").parse().ok());

@@ -67,6 +67,10 @@ pub struct Container {
     /// Whether [`Confidential::pre_stop`] has a hook.
     #[serde(skip_serializing_if = "is_default")]
     pub has_pre_stop: bool,
+    /// Whether it must open a published or routed port to be healthy, if it has no health check. A service that
+    /// version 0.2 has deployed counts as healthy after a while even without one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requires_port: bool,
 }
 
 impl Container {
