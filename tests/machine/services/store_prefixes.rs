@@ -63,7 +63,15 @@ fn only_a_stack_and_operators_use_the_prefix_that_it_has_reserved() {
     let machine = &cluster.machines[0];
     assert_eq!(machine.ask("etcdctl member list").lines().count(), 1);
     up(machine, "blog", "", 0, &[]);
+    machine.ask(
+        "etcdctl put /service/first seen; systemd-run -u watch -p User=nobody -E ETCDCTL_API=3 \
+         -p StandardOutput=file:/run/watched etcdctl watch --rev 1 --prefix /service/",
+    );
+    machine.wait_for("grep seen /run/watched");
     up(machine, "bank", "/service/bank/", 0, &[]);
+    machine.ask("etcdctl put /service/bank/password hidden");
+    machine.wait_for("grep -e hidden -e 'permission denied' /run/watched");
+    machine.ask("! grep hidden /run/watched");
     up(
         machine,
         "blog",

@@ -14,7 +14,7 @@ use proa_etcd_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use proa_etcd_member::node::{AuthStamp, Node};
 use proa_etcd_member::watch::answer::Answer;
 use proa_etcd_member::watch::hub::{Delivery, Hub, WatcherId};
-use proa_etcd_store::auth::needs;
+use proa_etcd_store::{Bounds, auth::needs};
 
 use crate::auth::{Auth, Credentials};
 
@@ -36,6 +36,8 @@ pub(super) struct Granted {
     by: Requester,
     /// The users and permissions that it was let in by.
     checked: AuthStamp,
+    /// The connection's restrictions at that time. A change of the stacks' reservations replaces them.
+    bounds: Option<Arc<Bounds>>,
 }
 
 impl Rights {
@@ -51,14 +53,14 @@ impl Rights {
 
     async fn admit_for(&self, known: Requester, request: WatchCreateRequest) -> Result<Granted, EtcdError> {
         // Before the state is looked at: what changes meanwhile is newer.
-        let checked = self.node.auth_stamp();
+        let (checked, bounds) = (self.node.auth_stamp(), self.auth.bounds());
         let by = match known.user.is_empty() {
             true => self.auth.identify(&self.credentials).await?,
             // A watch goes on when the token that it was made with ends.
             false => known,
         };
         let by = self.auth.admit(&by, &needs::watch(&request), &self.node.view())?;
-        Ok(Granted { watch_id: 0, request, by, checked })
+        Ok(Granted { watch_id: 0, request, by, checked, bounds })
     }
 
     /// Remembers a watch by its number in the hub and on its stream, before it
@@ -78,8 +80,13 @@ impl Rights {
 
     /// Whether a delivery passes without another look at its watch.
     pub fn are_settled_for(&self, delivery: &Delivery) -> bool {
-        let is_settled =
-            |id| self.granted().get(&id).is_some_and(|granted| granted.checked == self.node.auth_stamp());
+        let is_settled = |id| {
+            let bounds = self.auth.bounds();
+            self.granted().get(&id).is_some_and(|granted| {
+                granted.checked == self.node.auth_stamp()
+                    && granted.bounds.as_ref().map(Arc::as_ptr) == bounds.as_ref().map(Arc::as_ptr)
+            })
+        };
         delivery.watcher.is_none_or(is_settled)
     }
 

@@ -219,7 +219,9 @@ impl WatchStream {
         self.owes_report = !self.hub.report_progress(&ids, &self.outlet(NO_WATCH_ID));
     }
 
-    fn report_quiet_watchers(&self) {
+    fn report_quiet_watchers(&mut self) {
+        // A reservation ends a watch at its next event, without a notice to this task.
+        self.watchers.retain(|_, own| self.rights.is_remembered(own.id));
         for (watch_id, own) in self.watchers.iter().filter(|(_, own)| own.progress_notify) {
             // One that is behind is about to hear more than this.
             self.hub.report_progress(&[own.id], &self.outlet(*watch_id));
