@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use proa_volume_model::source::alias;
 use proa_volume_model::source::is_data_directory;
 
 use crate::{Error, files};
@@ -32,17 +33,6 @@ pub fn mounted() -> Result<BTreeSet<PathBuf>, Error> {
     Ok(mount_points(&String::from_utf8_lossy(
         &files::read_optional("/proc/self/mounts".as_ref())?.unwrap_or_default(),
     )))
-}
-
-/// The other path of a directory that `/init` mounts from `/var`.
-pub fn alias(path: &Path) -> Option<PathBuf> {
-    let (root, relative) = path
-        .strip_prefix("/var")
-        .map(|it| ("/", it))
-        .or(path.strip_prefix("/").map(|it| ("/var", it)))
-        .ok()?;
-    let is_shared = ["home", "opt", "root", "srv"].iter().any(|top| relative.starts_with(top));
-    is_shared.then(|| Path::new(root).join(relative))
 }
 
 fn first_unmounted(mut paths: Vec<PathBuf>) -> Result<Option<String>, Error> {

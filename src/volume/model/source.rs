@@ -1,6 +1,6 @@
 //! Sources: the name of a volume, or the absolute path of a directory.
 
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
@@ -71,6 +71,17 @@ pub fn is_system(path: &str) -> bool {
     path.ends_with(".sock")
         || SYSTEM_PATHS.split(' ').any(|system| system == path)
         || SYSTEM_TREES.split(' ').any(|tree| contains(tree, path))
+}
+
+/// The other path of a directory that `/init` mounts from `/var`.
+pub fn alias(path: &Path) -> Option<PathBuf> {
+    let (root, relative) = path
+        .strip_prefix("/var")
+        .map(|it| ("/", it))
+        .or(path.strip_prefix("/").map(|it| ("/var", it)))
+        .ok()?;
+    let is_shared = ["home", "opt", "root", "srv"].iter().any(|top| relative.starts_with(top));
+    is_shared.then(|| Path::new(root).join(relative))
 }
 
 /// Whether `inner` is `outer` or lies in it.

@@ -74,8 +74,8 @@ fn a_plain_unit_does_not_start_without_its_disk() {
     machine.wait_for("journalctl -u db.service | grep 'Dependency failed' || [ -e /srv/disk/db ]");
     machine.ask("[ ! -e /srv/disk/db ]");
     disk("size=1m");
-    machine
-        .wait_for("fleetctl start --no-block db.service; mountpoint /srv/disk && [ -e /srv/disk/db/rows ]");
+    machine.ask("fleetctl start db.service");
+    machine.wait_for("findmnt /srv/disk && [ -e /srv/disk/db/rows ]");
 }
 
 #[test]

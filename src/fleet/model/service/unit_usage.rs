@@ -109,9 +109,11 @@ pub(crate) fn local_data(file: &UnitFile) -> Option<String> {
 pub fn render_with_disks(file: &UnitFile) -> String {
     // `RequiresMountsFor=` expands specifiers, but no variables.
     let is_path = |it: &&String| it.starts_with('/') && !it.contains(['$', '\\', '"', '\'', '`']);
-    let mounted = Usage::of(file).mounted;
-    let disks =
-        Vec::from_iter(mounted.iter().filter(is_path).map(|it| option("Unit", "RequiresMountsFor", it)));
+    let mut disks = Vec::new();
+    for path in Usage::of(file).mounted.iter().filter(is_path).map(Path::new) {
+        let paths = [Some(path.to_owned()), proa_volume_model::source::alias(path)].into_iter().flatten();
+        disks.extend(paths.map(|it| option("Unit", "RequiresMountsFor", it.display())));
+    }
     if disks.is_empty() {
         return file.render();
     }

@@ -89,7 +89,7 @@ fn the_data_of_a_unit_file_pins_a_service_and_a_plain_unit() {
 fn a_unit_requires_the_disks_that_its_containers_mount() {
     #[rustfmt::skip]
     let cases = [
-        ("-v /srv/db:/db --mount type=bind,src=/mnt/%i,dst=/a,ro", "/mnt/%i /srv/db"),
+        ("-v /srv/db:/db --mount type=bind,src=/mnt/%i,dst=/a,ro", "/mnt/%i /srv/db /var/srv/db"),
         ("-v data:/db -v /var/run/docker.sock:/s -v /srv/$NAME:/a", ""),
     ];
     for (flags, want) in cases {
