@@ -10,6 +10,9 @@ use crate::{Applet, init::KNOWN};
 /// This applet's row.
 pub const APPLET: Applet = Applet { name: "proad", link: "/usr/bin/proad", main, usage };
 
+/// Without optimization, a backup of the cluster overflows tokio's 2 MiB. Only the pages in use take memory.
+const STACK_BYTES: usize = 8 << 20;
+
 fn usage() -> Usage {
     let about = "Serve the machine API for proactl, send alerts and forward logs.";
     let worker = Usage::new(
@@ -27,7 +30,11 @@ fn main(args: Vec<String>) -> ExitCode {
         if !proa_base::copied::is_machine() {
             return Err("this daemon runs only on a Proa machine; use proactl on your computer".into());
         }
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .thread_stack_size(STACK_BYTES)
+            .enable_all()
+            .build()?;
         let result = match settings {
             Some(settings) => runtime.block_on(proa_admin_daemon::run(settings, &KNOWN)),
             None => runtime.block_on(proa_worker::run()),
