@@ -187,10 +187,12 @@ fn a_program_outside_a_container_is_saved_at_one_instant() {
     let (operator, machine) = (&site.operator, &site.machines[0]);
     // At any instant, `a` has as many lines as `z`, or one more.
     machine.write("/srv/writer", "cd /var/lib/rows; while :; do echo >>a; echo >>z; sleep 0.001; done");
-    machine.ask("mkdir /var/lib/rows; cd /var/lib/rows; head -c 20000000 /dev/zero >m");
     operator.write("rows.service", "[Service]\nStateDirectory=rows\nExecStart=/bin/sh /srv/writer\n");
     operator.run("proactl backup target set $M1:/srv/backups; fleetctl start rows.service");
-    operator.wait_for("proactl backup run rows.service", &["Saved"]);
+    // An import makes the machine report the directory.
+    operator.run("mkdir rows; seq 999999 >rows/m; proactl volume import -y --volume /var/lib/rows rows");
+    machine.wait_for("[ -s /var/lib/rows/z ]");
+    operator.expect("proactl backup run rows.service", "Saved /var/lib/rows");
     machine.wait_for("journalctl -u 'backup-freeze@*' | grep Started");
     operator.run("proactl backup restore -y rows.service --volume copy");
     let lead = machine.ask("docker run --rm -v copy:/c bb sh -c 'echo $(($(wc -l </c/a) - $(wc -l </c/z)))'");
