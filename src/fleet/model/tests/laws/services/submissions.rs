@@ -95,7 +95,7 @@ fn a_unit_requires_the_disks_that_its_containers_mount() {
     for (flags, want) in cases {
         let text = format!("[Unit]\nDescription=db\n[Service]\nExecStart=/usr/bin/docker run {flags} db");
         let file = UnitFile::parse(&text).unwrap();
-        let installed = unit_usage::render_with_disks(&file);
+        let installed = proa_fleet_model::service::unit_usage::render_with_disks(&file);
         let parsed = UnitFile::parse(&installed).unwrap();
         assert_eq!(Vec::from_iter(parsed.values("Unit", "RequiresMountsFor")).join(" "), want);
         // Otherwise the agent would replace it for ever.
