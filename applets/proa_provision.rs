@@ -24,6 +24,8 @@ enum Command {
     Skip(Skip),
     EncryptDisk(EncryptDisk),
     UnlockDisk(UnlockDisk),
+    ConfirmParameters(ConfirmParameters),
+    TrustRelease(TrustRelease),
     FirstBoot(FirstBoot),
     Prepare(Prepare),
     Commands(Commands),
@@ -59,6 +61,20 @@ struct UnlockDisk {
     uuid: String,
 }
 
+/// Let this encrypted machine unlock itself with the kernel parameters that its boot partition has now.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "confirm-parameters")]
+struct ConfirmParameters {}
+
+/// Let the release in the other slot unlock this encrypted machine. The updater runs this.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "trust-release")]
+struct TrustRelease {
+    /// its root hash, followed by .verified, .unmeasured (for 0.2.0) or .unknown
+    #[argh(positional)]
+    release: String,
+}
+
 /// Fetch and apply the user data, and then start the system.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "first-boot")]
@@ -84,6 +100,8 @@ fn usage() -> Usage {
         "proa-provision skip",
         "proa-provision encrypt-disk /dev/sdb data",
         "proa-provision unlock-disk 0b6ee4f1-51a3-4c2d-9d60-7f1c2f6f2a11",
+        "proa-provision confirm-parameters",
+        "proa-provision trust-release HASH.verified",
         "proa-provision first-boot",
         "proa-provision prepare",
         "proa-provision commands",
@@ -103,6 +121,8 @@ fn main(args: Vec<String>) -> ExitCode {
                 .map(|path| println!("{device} is encrypted, and unlocked as {path}"))
         }
         Ok(Command::UnlockDisk(UnlockDisk { uuid })) => proa_boot::encryption::unlock_data_disk(&uuid),
+        Ok(Command::ConfirmParameters(_)) => proa_boot::encryption::confirm_parameters(),
+        Ok(Command::TrustRelease(TrustRelease { release })) => proa_boot::encryption::trust_release(&release),
         Ok(Command::FirstBoot(_)) => first_boot::run(&KNOWN),
         Ok(Command::Prepare(_)) => {
             let result = every_boot::prepare();

@@ -105,6 +105,8 @@ fn the_slot_that_runs_is_marked() {
         booted_unix_ms: 0,
         log: None,
         refusals: Vec::new(),
+        is_encrypted: false,
+        locked_s: 0,
     };
     let slots = Slots::find(Disk::open(image.path(), 512).unwrap()).unwrap().unwrap();
     let table = Subject { slots, running: Some(record) }.table();

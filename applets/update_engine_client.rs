@@ -93,7 +93,11 @@ fn main(args: Vec<String>) -> ExitCode {
 async fn run(name: &str, version: Option<&str>) -> Result<ExitCode, Box<dyn std::error::Error>> {
     // As the updater itself: by UPDATE_ENGINE_BUS, update.bus= or where it always is.
     let (settings, _) = settle(&[], [])?;
-    let updater = Updater::connect(Path::new(settings.get("bus"))).await?;
+    let bus = Path::new(settings.get("bus"));
+    let updater = match name {
+        "rollback" => Updater::connect_for_rollback(bus).await?,
+        _ => Updater::connect(bus).await?,
+    };
     match name {
         "check_for_update" => updater.tell("AttemptUpdate").await?,
         "reset_status" => updater.tell("ResetStatus").await?,

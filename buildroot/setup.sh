@@ -67,7 +67,7 @@ if [ "${1:-}" = tests ]; then
         # the bus that tests meet the daemons on, and the clients of others on it
         bsdutils dbus-daemon libglib2.0-bin systemd
         # a TPM, a key server, and another computer that opens an encrypted disk
-        swtpm tang socat cryptsetup-bin
+        swtpm swtpm-tools tang socat cryptsetup-bin
         # what the tests compare with
         cgpt curl docker-registry etcd-client etcd-server file gdisk
         # an ACME server, and the load generator for HTTPS

@@ -3,7 +3,10 @@
 use std::path::PathBuf;
 
 use argh::{ArgsInfo, FromArgs};
-use proa_admin_model::{encryption::is_uuid, routes};
+use proa_admin_model::{
+    encryption::{Binding, is_uuid},
+    routes,
+};
 use proa_machine_api::{Result, status::Report, task::Task};
 use proa_machine_client::{observe, say, unlock};
 use proa_transport::tls::read_keys;
@@ -54,6 +57,9 @@ struct Unlock {
     /// the fingerprint on the machine's console (default: ask for confirmation)
     #[argh(option)]
     fingerprint: Option<String>,
+    /// also confirm the kernel parameters that the machine has booted with
+    #[argh(switch)]
+    confirm_parameters: bool,
     /// host name, ID, or address of the machine; only an address works while no other machine runs
     #[argh(positional)]
     machine: Option<String>,
@@ -108,8 +114,11 @@ fn rows(Report { machine, status, locked, .. }: &Report) -> Vec<[String; 5]> {
     if state.disks.is_empty() {
         return vec![row("var", "", &[], if state.is_encrypted { "(checking)" } else { "(not encrypted)" })];
     }
-    let unlockers =
+    let mut unlockers =
         if state.unlockers.is_empty() { "(only an operator)".into() } else { state.unlockers.join(",") };
+    if state.unlockers.iter().any(|it| it == "tpm") && state.binding != Some(Binding::Bound) {
+        unlockers += " (the TPM is unbound)";
+    }
     let describe = |index, keys: &[String]| {
         if index == 0 {
             &unlockers
@@ -132,8 +141,11 @@ impl Unlock {
             return Err("name one machine, as in proactl disk unlock ADDRESS".into());
         };
         let keys = self.key_file.map(|path| read_keys(&path)).transpose()?;
-        Box::pin(unlock::unlock(target.connect().await, name, keys.as_ref(), self.fingerprint.as_deref()))
-            .await
+        let consent = unlock::Consent {
+            fingerprint: self.fingerprint.as_deref(),
+            confirms_parameters: self.confirm_parameters,
+        };
+        Box::pin(unlock::unlock(target.connect().await, name, keys.as_ref(), consent)).await
     }
 }
 

@@ -10,6 +10,8 @@ use proa_machine_api::{About, Result};
 
 use super::target::Target;
 
+const DEFAULT_ENCRYPTION: &str = "proa.encrypt=auto";
+
 /// Create a new cluster's key, an operator's identity, user data for its machines, and preconfigured images.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "init")]
@@ -17,7 +19,7 @@ pub struct Init {
     /// number of store members; the cluster forms when this many machines run (default: 3)
     #[argh(option)]
     size: Option<u8>,
-    /// encrypt the machines' disks, and unlock them with the TPM
+    /// stop a machine that cannot encrypt its disks (default: only those with UEFI and a TPM encrypt them)
     #[argh(switch)]
     encrypt: bool,
     /// a Tang server that unlocks the disks instead of the TPM, as URL or URL#THUMBPRINT; implies --encrypt
@@ -60,15 +62,28 @@ impl Init {
             parameters.push(if tang.is_empty() { "proa.encrypt=true" } else { "proa.encrypt=tang" }.into());
         }
         parameters.extend((!tang.is_empty()).then(|| format!("proa.tang={}", tang.join(","))));
+        let is_default = size.is_none() && parameters.is_empty() && ssh_key.is_empty();
+        let directory = directory.unwrap_or_else(|| name.clone().into());
+        // User data from before this default, or from which it was removed, stays as it is.
+        let allows_default = std::fs::read_to_string(directory.join("user-data"))
+            .map_or(true, |it| it.contains(DEFAULT_ENCRYPTION));
+        if allows_default
+            && !parameters.iter().any(|it| it.starts_with("proa.encrypt") || it.starts_with("proa.tang"))
+        {
+            parameters.push(DEFAULT_ENCRYPTION.into());
+        }
         let words = Change { set: parameters.clone(), ..Change::default() }.words();
         match Policy::of(&words)? {
-            Some(_) => refuse_credentials(&words)?,
-            None if encrypt || !tang.is_empty() => {
+            Some(Policy { is_optional: true, .. }) if !encrypt => {
+                refuse_credentials(&words)
+                    .map_err(|error| format!("{error}, or add --set proa.encrypt=false"))?;
+            }
+            Some(Policy { is_optional: false, .. }) => refuse_credentials(&words)?,
+            _ if encrypt || !tang.is_empty() => {
                 return Err("--set proa.encrypt conflicts with --encrypt and --tang".into());
             }
-            None => {}
+            _ => {}
         }
-        let is_default = size.is_none() && parameters.is_empty() && ssh_key.is_empty();
         let is_bootstrap =
             |it: &String| it.starts_with("etcd.discovery") || it.starts_with("etcd.initial-cluster=");
         match (parameters.iter().find(|it| is_bootstrap(it)), size) {
@@ -81,8 +96,7 @@ impl Init {
             }
         }
         let ssh_keys = ssh_key.iter().map(|path| public_keys(path)).collect::<Result<Vec<_>>>()?.concat();
-        let (directory, endpoints) =
-            (directory.unwrap_or_else(|| name.clone().into()), target.endpoints()?.unwrap_or_default());
+        let endpoints = target.endpoints()?.unwrap_or_default();
         init::Init { name, directory, endpoints, parameters, ssh_keys, is_default, images }
             .run(super::validate::check_user_data)
     }

@@ -227,6 +227,7 @@ fn main(args: Vec<String>) -> ExitCode {
     let switches = [
         "all",
         "cluster",
+        "confirm-parameters",
         "defaults",
         "dry-run",
         "encrypt",

@@ -80,7 +80,8 @@ pub const MACHINE: Program = Program {
         switch(
             "encrypt",
             "",
-            "encrypt the disks at the first boot, and unlock them with: tpm, tang, or true for both as available",
+            "encrypt the disks at the first boot, and unlock them with: tpm, tang, or true for both as available; \
+             auto encrypts only with UEFI and a TPM",
             checks::encryption,
         ),
         setting(
@@ -88,6 +89,12 @@ pub const MACHINE: Program = Program {
             "",
             "comma-separated Tang servers that unlock the disks, each URL or URL#THUMBPRINT; implies proa.encrypt",
             checks::tang_servers,
+        ),
+        switch(
+            "unbound-tpm",
+            "false",
+            "let the TPM release the disks' key to any system, as it must with a BIOS; protects only a removed disk",
+            checks::boolean,
         ),
         setting(
             "slot",

@@ -38,11 +38,13 @@ const USERSPACE: [&str; 7] = ["debug", "ds", "emergency", "fstab", "quiet", "res
 
 /// Mounts the boot partition of this disk read-only, and puts its words before those of
 /// the kernel command line, which are stronger. A machine boots without them, too.
-pub fn mount(slots: &Slots) {
-    let read = || -> Result<(), StartError> {
+///
+/// Returns them as [`parameters_in`] does.
+pub fn mount(slots: &Slots) -> String {
+    let read = || -> Result<String, StartError> {
         let loader = cluster_key::split(&fs::read_to_string("/proc/cmdline").unwrap_or_default()).rest;
         mounts::write(Path::new(LOADER_FILE), &loader)?;
-        let Some(partition) = slots.boot_partition() else { return Ok(()) };
+        let Some(partition) = slots.boot_partition() else { return Ok(String::new()) };
         let device = device(slots.disk(), partition.number, partition.first_lba)?;
         let folder = in_new_root("boot");
         // The cluster's key may be there.
@@ -50,9 +52,15 @@ pub fn mount(slots: &Slots) {
         told(mounted, "mount", &device)?;
         add_words(&folder.join(WORDS_FILE))
     };
-    if let Err(error) = read() {
+    read().unwrap_or_else(|error| {
         console::say(format_args!("cannot read the boot partition: {}", console::chain(&error)));
-    }
+        String::new()
+    })
+}
+
+/// The parameters that the text of `cmdline.txt` adds to the command line, without the cluster key.
+pub fn parameters_in(text: &str) -> String {
+    cluster_key::split(&Vec::from_iter(lines(text).flatten()).join(" ")).rest
 }
 
 /// Updates `/proc/cmdline` from `cmdline.txt` on a running machine, for programs that start afterwards.
@@ -78,9 +86,9 @@ pub fn while_writable(directory: &Path, write: impl Fn() -> io::Result<()>) -> i
     }
 }
 
-fn add_words(file: &Path) -> Result<(), StartError> {
+fn add_words(file: &Path) -> Result<String, StartError> {
     let text = match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
         read => told(read, "read", file)?,
     };
     let mut words = String::new();
@@ -100,7 +108,7 @@ fn add_words(file: &Path) -> Result<(), StartError> {
     if !words.is_empty() {
         put_over_command_line(|line| words + line)?;
     }
-    Ok(())
+    Ok(parameters_in(&decode_any(&text)))
 }
 
 /// The lines with words, or what is wrong with them: what would change the meaning of the

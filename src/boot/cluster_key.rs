@@ -37,7 +37,7 @@ pub const FILE: &str = "key.txt";
 /// Source: systemd's documentation, "System and Service Credentials".
 const QEMU: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/io.systemd.credentials/proa.key/raw";
 const SMBIOS: &str = "/sys/firmware/dmi/entries";
-const SMBIOS_STRING: &str = "io.systemd.credential:proa.key=";
+pub const SMBIOS_STRING: &str = "io.systemd.credential:proa.key=";
 
 /// What was taken out of the command line, from one stage to the next.
 fn taken() -> PathBuf {
@@ -88,7 +88,12 @@ pub fn take_out(line: &str) -> std::io::Result<String> {
 
 /// What the machine was given, wherever. `boot` is the boot partition.
 pub fn given(boot: &Path) -> Option<String> {
-    let given = [fs::read(QEMU).ok(), of_smbios(), fs::read(taken()).ok(), fs::read(boot.join(FILE)).ok()];
+    let given = [
+        fs::read(QEMU).ok(),
+        key_among(&smbios_strings()),
+        fs::read(taken()).ok(),
+        fs::read(boot.join(FILE)).ok(),
+    ];
     given.into_iter().flatten().map(|bytes| decode_any(&bytes)).find(|text| !text.trim().is_empty())
 }
 
@@ -198,17 +203,26 @@ fn take(kept: &Path, given: &str) -> Result<(), StartError> {
 
 /// The strings of vendors. Source: SMBIOS 3.7, 7.12: behind a structure stand its strings, each
 /// ended by a zero.
-fn of_smbios() -> Option<Vec<u8>> {
-    let entries = fs::read_dir(SMBIOS).ok()?.flatten();
-    let vendors = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("11-"));
-    let structures = vendors.filter_map(|entry| fs::read(entry.path().join("raw")).ok());
-    structures.flat_map(|raw| of_structure(&raw)).next()
+pub fn smbios_strings() -> Vec<Vec<u8>> {
+    let entries = fs::read_dir(SMBIOS).into_iter().flatten().flatten();
+    let mut vendors = Vec::from_iter(
+        entries.filter(|it| it.file_name().to_string_lossy().starts_with("11-")).map(|it| it.path()),
+    );
+    vendors.sort();
+    vendors
+        .iter()
+        .filter_map(|path| fs::read(path.join("raw")).ok())
+        .flat_map(|raw| strings_of(&raw))
+        .collect()
 }
 
-fn of_structure(raw: &[u8]) -> Option<Vec<u8>> {
-    let strings = raw.get(usize::from(*raw.get(1)?)..)?;
-    let mut strings = strings.split(|byte| *byte == 0);
-    strings.find_map(|text| text.strip_prefix(SMBIOS_STRING.as_bytes())).map(<[u8]>::to_vec)
+fn strings_of(raw: &[u8]) -> Vec<Vec<u8>> {
+    let strings = raw.get(1).and_then(|length| raw.get(usize::from(*length)..)).unwrap_or_default();
+    strings.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect()
+}
+
+fn key_among(strings: &[Vec<u8>]) -> Option<Vec<u8>> {
+    strings.iter().find_map(|text| text.strip_prefix(SMBIOS_STRING.as_bytes())).map(<[u8]>::to_vec)
 }
 
 #[cfg(test)]
@@ -284,6 +298,7 @@ mod tests {
 
     #[test]
     fn firmware_has_it_among_the_strings_of_vendors() {
+        let of_structure = |raw: &[u8]| key_among(&strings_of(raw));
         let raw = |strings: &[u8]| [&[11, 5, 0, 0, 2], strings].concat();
         let found = of_structure(&raw(b"other=1\0io.systemd.credential:proa.key=abcd\0\0"));
         assert_eq!(found.as_deref(), Some(b"abcd".as_slice()));

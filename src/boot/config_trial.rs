@@ -14,7 +14,7 @@ use proa_base::file;
 use proa_config::change::{File, FileType, Plan, TrialState};
 use serde::{Deserialize, Serialize};
 
-use crate::boot_partition;
+use crate::{boot_partition, encryption};
 
 /// Exists while unconfirmed settings are in effect, and contains the uptime at which they were activated.
 pub const ACTIVE_MARKER: &str = "/run/proa/config-trial";
@@ -136,7 +136,15 @@ pub fn write_file(root: &Path, path: &str, file: Option<&File>) -> io::Result<()
         }
         fs::File::open(directory)?.sync_all()
     };
-    let result = if is_fat { boot_partition::while_writable(&root.join("boot"), write) } else { write() };
+    let write_fat = || boot_partition::while_writable(&root.join("boot"), write);
+    let result = match path.strip_prefix("/boot/") {
+        Some(boot_partition::WORDS_FILE) => {
+            let text = file.map_or(&[][..], |it| &it.content.0);
+            encryption::with_parameters(root, text, write_fat).map_err(io::Error::other).flatten()
+        }
+        Some(_) => write_fat(),
+        None => write(),
+    };
     result.map_err(|error| io::Error::new(error.kind(), format!("cannot write {path}: {error}")))
 }
 

@@ -38,7 +38,7 @@ const STARTED_FROM: &str = "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29b
 /// is known; all that there are by then, that one first, the others in the order of their
 /// names.
 pub fn wait(words: &[Word]) -> Result<Vec<Slots>, StartError> {
-    let started_from = started_from(Path::new(EFI_VARIABLES));
+    let started_from = started_from();
     let wanted =
         Wanted { disk: settings::value(words, "disk"), slot: cmdline::last(words, kernel::SLOT_WORD) };
     let is_started = |partition: &Partition| Some(partition.guid.to_string()) == started_from;
@@ -97,14 +97,25 @@ fn has_partition(is_it: impl Fn(&Partition) -> bool) -> bool {
     disks.filter_map(|disk| disk.table().ok()).any(|table| table.partitions().iter().any(&is_it))
 }
 
-/// Reads the variable in this folder, where there is one.
-fn started_from(variables: &Path) -> Option<String> {
+/// The GUID of the partition that has the boot program, if that was Proa's.
+fn started_from() -> Option<String> {
+    Some(from_utf_16(&efi_variable(STARTED_FROM)?).trim_end_matches('\0').to_lowercase())
+}
+
+/// Whether the firmware has started the boot program on this disk.
+pub fn is_boot_disk(slots: &Slots) -> bool {
+    slots.boot_partition().is_some_and(|partition| Some(partition.guid.to_string()) == started_from())
+}
+
+/// The value of an EFI variable, given as `NAME-GUID`.
+pub fn efi_variable(name: &str) -> Option<Vec<u8>> {
+    let variables = Path::new(EFI_VARIABLES);
     // systemd would mount it later.
     let _ = sys::mount(Path::new("efivarfs"), variables, "efivarfs", libc::MS_RDONLY, "");
-    let value = fs::read(variables.join(STARTED_FROM)).ok();
+    let value = fs::read(variables.join(name)).ok();
     let _ = sys::unmount(variables);
-    // Four bytes of attributes, then text with a zero at its end.
-    Some(from_utf_16(value?.get(4..)?).trim_end_matches('\0').to_lowercase())
+    // Four bytes of attributes come first.
+    Some(value?.get(4..)?.to_vec())
 }
 
 /// What the kernel command line says of the disk.

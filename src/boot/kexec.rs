@@ -101,23 +101,38 @@ fn switch(slots: &Slots, index: usize, record: &BootRecord, words: &[Word]) -> R
 
 fn initramfs(directory: &Path, microcode: Option<&str>, record: &BootRecord) -> io::Result<File> {
     let mut archive = sys::memory_file("initramfs")?;
-    // The kernel expects the microcode's archive first.
-    if let Some(name) = microcode {
-        io::copy(&mut File::open(directory.join(name))?, &mut archive)?;
-    }
     let handover = Handover {
         adapters: nic::list().into_iter().map(|nic| nic.mac).collect(),
         log: Some(logs::peek()),
         is_new_installation: units::has_boot_entry(Path::new(&record.disk)),
     };
-    let mut files = vec![
+    let files = vec![
         (kernel::REFUSALS.to_owned(), serde_json::to_vec(&record.refusals)?),
         (HANDOVER_FILE.to_owned(), serde_json::to_vec(&handover)?),
     ];
-    for name in modules::initramfs_files(directory)? {
-        files.push((format!("{}/{name}", &INITRAMFS_DIRECTORY[1..]), fs::read(directory.join(name))?));
-    }
-    cpio::write_initramfs(&mut archive, &fs::read("/proc/self/exe")?, &files)?;
+    write_initramfs(&mut archive, directory, microcode, files)?;
     archive.rewind()?;
     Ok(archive)
+}
+
+/// Writes an initramfs with this program as `/init`, the boot drivers and `microcode` from `directory`, and `files`.
+pub fn write_initramfs<'a>(
+    archive: &mut impl io::Write,
+    directory: &Path,
+    microcode: impl IntoIterator<Item = &'a str>,
+    mut files: Vec<(String, Vec<u8>)>,
+) -> io::Result<()> {
+    // The kernel expects the microcode's archive first.
+    for name in microcode {
+        io::copy(&mut File::open(directory.join(name))?, archive)?;
+    }
+    for name in modules::initramfs_files(directory)? {
+        files.push(kernel_file(directory, &name)?);
+    }
+    cpio::write_initramfs(archive, &fs::read("/proc/self/exe")?, &files)
+}
+
+/// The path in an initramfs and the content of one of the kernel's files in `directory`.
+pub fn kernel_file(directory: &Path, name: &str) -> io::Result<(String, Vec<u8>)> {
+    Ok((format!("{}/{name}", &INITRAMFS_DIRECTORY[1..]), fs::read(directory.join(name))?))
 }

@@ -47,6 +47,7 @@ mod sys;
 mod sysctl;
 mod time;
 mod udev;
+mod uki;
 mod unattended;
 mod units;
 mod watchdog;

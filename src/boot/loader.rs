@@ -25,6 +25,15 @@ pub fn disable_prompt(root: &Path) -> io::Result<()> {
     }
 }
 
+/// The kernel parameters in the configuration below `root`. The UEFI boot program has those of the image.
+pub fn parameters(root: &Path) -> String {
+    let text = fs::read(root.join(&CONFIGURATION[1..])).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let lines = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));
+    Vec::from_iter(lines.filter(|(name, _)| name.eq_ignore_ascii_case("APPEND")).map(|(_, rest)| rest))
+        .join(" ")
+}
+
 /// The lines of [`NO_PROMPT`] for which the operator has chosen no value.
 fn missing_lines(configuration: &str) -> String {
     let keywords = Vec::from_iter(configuration.lines().filter_map(|line| line.split_whitespace().next()));

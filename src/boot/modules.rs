@@ -25,7 +25,7 @@ use index::Index;
 pub const INITRAMFS_DIRECTORY: &str = "/kernel";
 /// The same in a slot. Every released first stage verifies the library directory before it starts a slot, so
 /// damage to these files leads to the other slot instead of a reboot loop.
-const SLOT_DIRECTORY: &str = "usr/lib/x86_64-linux-gnu/kernel";
+pub const SLOT_DIRECTORY: &str = "usr/lib/x86_64-linux-gnu/kernel";
 /// Changes whenever a device appears.
 const EVENT_COUNTER: &str = "/sys/kernel/uevent_seqnum";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -4,6 +4,7 @@ use crate::{
     command_line::{command_line, put_over_command_line},
     console,
     disks::{self, device},
+    encryption::measurement,
     error::{StartError, cannot},
     kernel, mapper,
     modules::{Group, INITRAMFS_DIRECTORY, Loader},
@@ -123,6 +124,10 @@ fn start_one_of(slots: &mut Slots, boots: &[Boot], words: &[Word], began: Instan
             if place + 1 < boots.len() {
                 watchdog::fed(words, READ_LIMIT, mounts::read_slot)?;
             }
+            match cmdline::last(words, kernel::SLOT_WORD) {
+                None => measurement::measure_slot(&record.root_hash),
+                Some(_) => measurement::verify_slot(&record.root_hash),
+            }
             become_slot(&BootRecord { refusals: refusals.clone(), ..record }, began)
         });
         let why = console::chain(&error);
@@ -156,6 +161,8 @@ fn mount_slot(slots: &mut Slots, boot: &Boot) -> Result<BootRecord, StartError> 
         booted_unix_ms: unix_ms(),
         log: None,
         refusals: Vec::new(),
+        is_encrypted: false,
+        locked_s: 0,
     })
 }
 

@@ -5,7 +5,10 @@ use crate::{
     command_line::{command_line, hide_key},
     config_trial, console, directories,
     disks::SYS_BLOCK,
-    encryption,
+    encryption::{
+        self,
+        measurement::{self, Boot},
+    },
     error::{StartError, cannot},
     growth,
     identity::{self, Identity},
@@ -50,10 +53,11 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     // The first stage may be of an earlier release, which mended less.
     stage1::mend_and_tell(&mut slots);
     kexec::switch_if_needed(&mut slots, &record, words)?;
-    boot_partition::mount(&slots);
+    let parameters = boot_partition::mount(&slots);
     if wipe::is_requested(&slots) {
         return wipe::run(&slots);
     }
+    let boot = measurement::measure_parameters(&slots, record.root_hash, parameters);
     if let Err(error) = hide_key() {
         console::say(format_args!(
             "cannot hide the cluster key in the kernel command line: {}",
@@ -71,21 +75,32 @@ pub fn start(known: &[&Program], began: Instant, words: &mut Vec<Word>) -> Resul
     tell(mounts::provide_firmware());
     let mut drivers = Loader::new(&modules::slot_directory(), &[Group::Boot, Group::System], words);
     watchdog::fed(words, DRIVER_TIMEOUT, || drivers.settle());
-    drivers.during(|| prepare_root(&mut slots, record, words))?;
+    drivers.during(|| prepare_root(&mut slots, record, &boot, words))?;
     let argument = provisioning::systemd_argument();
     console::say(format_args!("ready after another {} ms", began.elapsed().as_millis()));
     mounts::switch_root(argument).map_err(Into::into)
 }
 
-fn prepare_root(slots: &mut Slots, record: BootRecord, words: &[Word]) -> Result<(), StartError> {
+fn prepare_root(
+    slots: &mut Slots,
+    record: BootRecord,
+    boot: &Boot,
+    words: &[Word],
+) -> Result<(), StartError> {
     let handover = Handover::read();
     if handover.is_new_installation {
         tell(units::add_boot_entry(slots.disk().path()));
     }
     modules::create_static_nodes();
     network::names::apply(words, &handover.adapters);
+    let waiting = Instant::now();
     // It may start and stop a network of its own.
-    let state = encryption::state_device(slots, &record, words)?;
+    let state = encryption::state_device(slots, &record, boot, words)?;
+    let record = BootRecord {
+        is_encrypted: encryption::is_encrypted(),
+        locked_s: waiting.elapsed().as_secs(),
+        ..record
+    };
     network::static_ip::apply(words);
     // What cannot be listed is asked for once more, which harms nobody.
     let (network, faults) = Network::read(words, &net::locals().unwrap_or_default());

@@ -53,6 +53,7 @@ const READERS: &[(&str, &[&str])] = &[
     ("proa.encrypt", &["proad"]),
     ("proa.open", &["etcd", "fleetd", "locksmithd", "proad"]),
     ("proa.tang", &["proad"]),
+    ("proa.unbound-tpm", &["proad"]),
     ("proad.", &["proad"]),
     ("update.", &["locksmithd", "proad", "update-engine"]),
     ("/etc/containers/certs.d/", &[]),

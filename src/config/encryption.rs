@@ -1,26 +1,49 @@
 //! Disk encryption: the parameters that request it, its state, and the messages of a locked machine.
 
 use proa_base::cmdline::Word;
-use proa_base::settings::checks::{self, FALSE};
+use proa_base::settings::checks::{self, FALSE, TRUE};
 use serde::{Deserialize, Serialize};
 
 use crate::{change::render, redact::redact};
 
 /// The parameters that make up a [`Policy`].
-pub const PARAMETERS: [&str; 2] = ["proa.encrypt", "proa.tang"];
+pub const PARAMETERS: [&str; 3] = ["proa.encrypt", "proa.tang", "proa.unbound-tpm"];
+/// The prefix of a key with which an operator also confirms a locked machine's parameters.
+pub const CONFIRMING: &str = "confirm ";
 /// The limit for a [`Request`] or a [`Response`]. Each is one line of JSON, on the port of the machine API.
 pub const MAX_MESSAGE_BYTES: u64 = 16 << 10;
 
 /// The ways in which a machine unlocks itself. Any one of them suffices.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether to use the TPM, if there is one.
-    pub tpm: bool,
+    /// The use of the TPM, if there is one.
+    pub tpm: TpmUse,
+    /// Whether the TPM may release the key to any system.
+    pub allows_unbound: bool,
+    /// Whether a machine stays unencrypted if its TPM alone cannot protect it.
+    pub is_optional: bool,
     /// The Tang servers, each as `URL` or `URL#THUMBPRINT`.
     pub tang: Vec<String>,
 }
 
+/// The use of a machine's TPM.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TpmUse {
+    /// It is enrolled.
+    #[default]
+    Always,
+    /// It stays if it is enrolled, so that an update does not make a machine depend on its Tang servers.
+    IfEnrolled,
+    /// It is removed.
+    Never,
+}
+
 impl Policy {
+    /// Whether kernel parameters rule out an unencrypted disk, or may be meant to.
+    pub fn is_required(words: &[Word]) -> bool {
+        !matches!(Self::of(words), Ok(None | Some(Self { is_optional: true, .. })))
+    }
+
     /// The policy in kernel parameters; `None` if they request no encryption.
     ///
     /// # Errors
@@ -42,6 +65,9 @@ impl Policy {
         let (method, servers) =
             (value("proa.encrypt", checks::encryption)?, value("proa.tang", checks::tang_servers)?);
         let tang = Vec::from_iter(servers.split(',').filter(|it| !it.is_empty()).map(str::to_owned));
+        let unbound =
+            value("proa.unbound-tpm", |it| if it.is_empty() { Ok(()) } else { checks::boolean(it) })?;
+        let allows_unbound = TRUE.contains(&unbound);
         match (method, tang.is_empty()) {
             ("", true) => Ok(None),
             _ if FALSE.contains(&method) => Ok(None),
@@ -49,7 +75,17 @@ impl Policy {
             ("tpm", false) => {
                 Err("proa.encrypt=tpm conflicts with proa.tang; set proa.encrypt=true to use both".into())
             }
-            _ => Ok(Some(Self { tpm: method != "tang", tang })),
+            (_, lacks_tang) => Ok(Some(Self {
+                tpm: match method {
+                    "tang" => TpmUse::Never,
+                    // With the TPM as an alternative, a stolen machine would need no Tang server.
+                    "" | "auto" if !lacks_tang => TpmUse::IfEnrolled,
+                    _ => TpmUse::Always,
+                },
+                allows_unbound,
+                is_optional: method == "auto" && lacks_tang,
+                tang,
+            })),
         }
     }
 }
@@ -79,7 +115,7 @@ pub fn refuse_credentials(words: &[Word]) -> Result<(), String> {
 /// # Errors
 /// The change would encrypt or decrypt the disk.
 pub fn check_change(words: &[Word], is_encrypted: bool) -> Result<(), String> {
-    match (Policy::of(words)?.is_some(), is_encrypted) {
+    match (Policy::of(words)?.is_some_and(|it| is_encrypted || !it.is_optional), is_encrypted) {
         (true, false) => {
             Err("a disk can be encrypted only at its first boot; retire the machine and install it again"
                 .into())
@@ -121,11 +157,34 @@ pub struct State {
     pub disks: Vec<Disk>,
     /// The ways of unlocking that worked at the last check: `tpm`, and the URLs of Tang servers.
     pub unlockers: Vec<String>,
+    /// The systems to which the TPM releases the key, if it is one of the `unlockers`.
+    pub binding: Option<Binding>,
+    /// Whether `cmdline.txt` has parameters that no operator has confirmed.
+    pub is_unconfirmed: bool,
     /// The differences from the policy.
     pub problems: Vec<String>,
     /// The first of them that concerns the TPM or a Tang server.
     #[serde(skip)]
     pub unlocker_problem: Option<String>,
+}
+
+/// The binding of a TPM to Proa's boot. In all states but the first, it releases the key to any system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Binding {
+    /// It releases the key only to this machine's own releases, with confirmed parameters.
+    Bound,
+    /// The operator has set `proa.unbound-tpm`.
+    Waived,
+    /// The next boot of this release binds it.
+    AfterReboot,
+    /// The machine has not booted from its own disk.
+    OtherMedium,
+    /// The firmware does not measure the boot.
+    Impossible,
+    /// The release has not passed its health check, or the boot program has not been replaced.
+    #[serde(other)]
+    Pending,
 }
 
 /// An encrypted disk.
@@ -194,9 +253,14 @@ mod tests {
         let cases = [
             ("proa.network=10.0.0.0/8 proa.key=a proa.install-disk=a", "none"),
             ("proa.encrypt proa.encrypt=false proa.tang=http://a",     "none"),
-            ("proa.encrypt",                                           "true []"),
-            ("proa.tang=http://a:1,https://[::1]/b",                   r#"true ["http://a:1", "https://[::1]/b"]"#),
-            ("proa.encrypt=tang proa.tang=http://a",                   r#"false ["http://a"]"#),
+            ("proa.encrypt",                                           "Always []."),
+            ("proa.encrypt=auto",                                      "Always [] optional"),
+            ("proa.encrypt=auto proa.tang=http://a",                   r#"IfEnrolled ["http://a"]."#),
+            ("proa.encrypt=true proa.tang=http://a",                   r#"Always ["http://a"]."#),
+            ("proa.encrypt proa.unbound-tpm",                          "Always [] unbound"),
+            ("proa.encrypt proa.unbound-tpm=ture",                     "invalid proa.unbound-tpm"),
+            ("proa.tang=http://a:1,https://[::1]/b",                   r#"IfEnrolled ["http://a:1", "https://[::1]/b"]"#),
+            ("proa.encrypt=tang proa.tang=http://a",                   r#"Never ["http://a"]"#),
             ("proa.encrypt=tang",                                      "requires proa.tang"),
             ("proa.encrypt=tpm proa.tang=http://a",                    "conflicts"),
             ("proa.encrypt=true proa.encrypt=ture",                    "invalid proa.encrypt"),
@@ -210,7 +274,14 @@ mod tests {
             ("proa.tang=http://a,",                                    "invalid proa.tang"),
         ];
         for (line, want) in cases {
-            let describe = |policy: Policy| format!("{} {:?}", policy.tpm, policy.tang);
+            let describe = |Policy { tpm, tang, is_optional, allows_unbound }| {
+                let flag = |is_set, text| if is_set { text } else { "" };
+                format!(
+                    "{tpm:?} {tang:?}{}{}.",
+                    flag(is_optional, " optional"),
+                    flag(allows_unbound, " unbound")
+                )
+            };
             let got =
                 Policy::of(&parse(line)).map_or_else(|error| error, |it| it.map_or("none".into(), describe));
             assert!(got.contains(want), "{line}: {got}");

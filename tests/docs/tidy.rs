@@ -21,7 +21,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/backup/client",            "proa-backup-client",            Kind::Io,     &["proa-backup-model", "proa-base", "proa-config", "proa-etcd-api", "proa-etcd-store", "proa-fleet-model", "proa-image-model", "proa-key", "proa-machine-api", "proa-machine-client", "proa-volume-model", "proa-volume-operations-client", "proa-volume-operations-model"]),
     ("src/backup/model",             "proa-backup-model",             Kind::Pure,   &["proa-base", "proa-fleet-model", "proa-image-model", "proa-machine-api", "proa-volume-model", "proa-volume-operations-model"]),
     ("src/base",                     "proa-base",                     Kind::Base,   &[]),
-    ("src/boot",                     "proa-boot",                     Kind::Io,     &["proa-base", "proa-config", "proa-key", "proa-system", "proa-update-disk", "proa-update-model"]),
+    ("src/boot",                     "proa-boot",                     Kind::Io,     &["proa-base", "proa-config", "proa-key", "proa-network-model", "proa-system", "proa-update-disk", "proa-update-model"]),
     ("src/compose",                  "proa-compose",                  Kind::Pure,   &["proa-base", "proa-fleet-model", "proa-key", "proa-volume-model"]),
     ("src/config",                   "proa-config",                   Kind::Pure,   &["proa-base", "proa-key"]),
     ("src/docker/engine",            "proa-docker-engine",            Kind::Daemon, &["proa-base", "proa-docker-model", "proa-podman-executor", "proa-podman-model", "proa-system"]),

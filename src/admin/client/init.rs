@@ -135,9 +135,13 @@ impl Init {
     /// Creates `output` in `work`. The tools get only fixed file names, since they give special meanings to others.
     fn build(&self, image: &Path, format: Format, work: &Path) -> Result {
         std::os::unix::fs::symlink(fs::canonicalize(image)?, work.join("input"))?;
-        // The installer reads its parameters before any user data. Those for encryption save a reboot there.
+        // The installer reads its parameters before any user data. Those for encryption save a reboot there,
+        // but the default must not override what the user data has been edited to say.
         let is_early = |parameter: &&String| {
-            ["proa.install-", "proa.encrypt", "proa.tang"].iter().any(|it| parameter.starts_with(it))
+            ["proa.install-", "proa.encrypt", "proa.tang", "proa.unbound-tpm"]
+                .iter()
+                .any(|it| parameter.starts_with(it))
+                && *parameter != "proa.encrypt=auto"
         };
         let installer = self.parameters.iter().filter(is_early);
         fs::write(

@@ -1,12 +1,13 @@
 //! The upkeep of this machine's encrypted disks, and the routes for unlocking other machines.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use proa_admin_model::config::{self, Change, TrialState};
 use proa_admin_model::encryption::{
-    Locked, PARAMETERS, Policy, Request, State, check_change, is_uuid, refuse_credentials,
+    Binding, Locked, PARAMETERS, Policy, Request, State, check_change, is_uuid, refuse_credentials,
 };
 use proa_boot::config_trial::Trial;
 use proa_boot::encryption::{self, Fallback, Removal, is_encrypted};
@@ -68,7 +69,7 @@ pub async fn save_network() -> Result {
 }
 
 pub async fn run(daemon: Arc<Daemon>) {
-    let (mut known, mut due) = (None, Instant::now());
+    let (mut known, mut due, mut is_proven) = (None, Instant::now(), false);
     loop {
         let changing = daemon.changing.lock().await;
         let saved = save_network().await;
@@ -76,13 +77,30 @@ pub async fn run(daemon: Arc<Daemon>) {
         let is_on_trial = is_on_trial();
         let disks =
             ["/dev/mapper", "/dev/disk/by-uuid"].map(|it| std::fs::read_dir(it).map_or(0, Iterator::count));
-        let inputs = Some((read_keys(&daemon.key_file).ok(), is_on_trial, disks));
+        is_proven = is_proven || is_encrypted() && encryption::boots_again();
+        let next_boot =
+            (is_proven, read("/boot/cmdline.txt"), Path::new(encryption::SUSPENDED_MARKER).exists());
+        let inputs = Some((read_keys(&daemon.key_file).ok(), is_on_trial, disks, next_boot));
         if std::mem::replace(&mut known, inputs.clone()) != inputs || Instant::now() >= due {
             let policy = policy();
             let mut state =
                 reconcile(&daemon, if is_on_trial { Removal::Deferred } else { Removal::Allowed }).await;
             state.problems.extend(saved.err().map(|error| error.message));
-            due = Instant::now() + if state.problems.is_empty() { CHECK_INTERVAL } else { RETRY_INTERVAL };
+            if state.binding == Some(Binding::Pending) {
+                let _changing = daemon.changing.lock().await;
+                match blocking(|| Ok(encryption::update_boot_program()?)).await {
+                    Ok(true) => state.binding = Some(Binding::AfterReboot),
+                    Ok(false) => {}
+                    Err(error) => state.problems.push(error.message),
+                }
+            }
+            let interval = match (state.is_unconfirmed, state.problems.is_empty()) {
+                // The confirmation of an edit takes a moment.
+                (true, _) => 2 * POLL_INTERVAL,
+                (false, true) => CHECK_INTERVAL,
+                (false, false) => RETRY_INTERVAL,
+            };
+            due = Instant::now() + interval;
             let previous = std::mem::replace(&mut *lock(&STATE), state.clone());
             *lock(&CHECKED) = policy;
             for problem in state.problems.iter().filter(|it| !previous.problems.contains(it)) {

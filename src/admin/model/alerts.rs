@@ -41,9 +41,10 @@ const RETENTION_S: u64 = 7 * 86_400;
 const MAX_MESSAGE_BYTES: usize = 3500;
 const MAX_LINE_CHARACTERS: usize = 700;
 /// Findings that an operator's own work causes, and that need no call.
-const SILENT: [&str; 6] = [
+const SILENT: [&str; 7] = [
     "backup-on-same-machine",
     "no-backup-target",
+    "unbound-tpm",
     "unencrypted-machine",
     "unfinished-recovery",
     "unfinished-rotation",

@@ -111,8 +111,8 @@ pub fn network(value: &str) -> Result<(), String> {
 /// # Errors
 /// The expected values.
 pub fn encryption(value: &str) -> Result<(), String> {
-    let is_known = matches!(value, "" | "tpm" | "tang") || boolean(value).is_ok();
-    is_known.then_some(()).ok_or_else(|| "expected true, false, tpm or tang".into())
+    let is_known = matches!(value, "" | "auto" | "tpm" | "tang") || boolean(value).is_ok();
+    is_known.then_some(()).ok_or_else(|| "expected true, false, auto, tpm or tang".into())
 }
 
 /// A list of Tang servers. The URLs are stored unencrypted, so they cannot have credentials.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use proa_base::{cmdline, ids::MachineId, net, nic};
@@ -45,9 +45,15 @@ impl EarlyNetwork {
         if !name.is_empty() {
             sys::set_hostname(name).about("cannot set the host name")?;
         }
+        // The record is on the boot partition, which a thief can write.
+        let is_inside =
+            |name: &str| Path::new(name).components().all(|it| matches!(it, Component::Normal(_)));
         for (name, text) in
             network.networkd_files(!setup.files.is_empty()).into_iter().chain(setup.files.clone())
         {
+            if !is_inside(&name) {
+                continue;
+            }
             mounts::write(&directory.join("systemd/network").join(&name), &text)
                 .about("cannot configure the network")?;
             // The kernel cannot request a module before the root switch.

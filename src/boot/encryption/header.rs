@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use proa_update_model::hash::Sha256;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::policy::ZERO;
 
 /// The keyslot of the machine key. cryptsetup gives the lowest free one to the TPM and to an operator's own keys.
 pub const MACHINE_SLOT: u32 = 31;
@@ -19,6 +22,8 @@ pub const TANG: &str = "clevis";
 pub struct Header {
     pub keyslots: BTreeMap<u32, Value>,
     pub tokens: BTreeMap<u32, Token>,
+    #[serde(default)]
+    pub segments: BTreeMap<u32, Value>,
 }
 
 /// The description of a way to get a keyslot's passphrase.
@@ -42,6 +47,19 @@ impl Token {
     pub fn slot(&self) -> Option<u32> {
         self.keyslots.first()?.parse().ok()
     }
+
+    /// A field of the token's own type; empty if it is no string.
+    pub fn text(&self, name: &str) -> &str {
+        self.rest.get(name).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// The digest of a TPM token's policy; zero if it names no PCR.
+    pub fn policy(&self) -> Option<Sha256> {
+        match self.rest.get("tpm2-pcrs")?.as_array()?.is_empty() {
+            true => Some(ZERO),
+            false => self.text("tpm2-policy-hash").parse().ok(),
+        }
+    }
 }
 
 /// One atomic change to a header.
@@ -59,6 +77,16 @@ impl Header {
     pub fn tokens(&self, kind: &'static str) -> impl Iterator<Item = (u32, &Token)> {
         let is_usable = move |token: &Token| token.kind == kind && token.slot().is_some();
         self.tokens.iter().filter(move |(_, token)| is_usable(token)).map(|(id, token)| (*id, token))
+    }
+
+    /// Whether the TPM has keyslots, and releases each one only to a measured boot.
+    pub fn is_bound(&self) -> bool {
+        self.tokens(TPM).next().is_some() && self.tokens(TPM).all(|(_, token)| token.policy() != Some(ZERO))
+    }
+
+    /// Whether all data is encrypted. A header is not authenticated, and could present a thief's plain text as `/var`.
+    pub fn encrypts_everything(&self) -> bool {
+        self.segments.values().all(|it| it["type"] == "crypt" && it["encryption"] == "aes-xts-plain64")
     }
 
     /// The names of the cluster keys that unlock the disk.

@@ -5,7 +5,6 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use proa_base::{cmdline::Word, ids::MachineId, random::random};
@@ -13,10 +12,10 @@ use proa_config::encryption::Locked;
 use proa_key::UnlockKey;
 
 use super::early_network::{EarlyNetwork, addresses};
+use super::gate::Gate;
 use super::manual::Shared;
 use super::network_record::{Record, Setup};
-use super::volume::{Credential, Volume};
-use super::{About, Result, STATE_NAME};
+use super::{About, Result, measurement, tang};
 use crate::{console, mounts::SYSROOT};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,11 +34,10 @@ pub enum Link {
 
 /// The circumstances of a wait.
 pub struct Wait<'a> {
-    pub words: &'a [Word],
-    pub volume: &'a Volume,
+    pub gate: &'a Gate<'a>,
     /// Whether the volume exists, so that an operator can unlock it.
     pub has_data: bool,
-    /// The time after which the boot fails.
+    /// The time after which the boot fails. An outage of the Tang servers does not count.
     pub timeout: Option<Duration>,
 }
 
@@ -48,9 +46,11 @@ impl Wait<'_> {
     /// if the first attempt fails.
     pub fn run(&self, mut attempt: impl FnMut(Link) -> Result) -> Result {
         let Err(reason) = attempt(Link::Offline) else { return Ok(()) };
+        // The network's configuration is not measured.
+        measurement::end();
+        let Gate { volume, words, .. } = *self.gate;
         let record = Record::load(Path::new(SYSROOT)).unwrap_or_default();
-        let (key, (accepted, keys)) =
-            (UnlockKey::from_random(random().about("cannot generate a key")?), mpsc::channel());
+        let key = UnlockKey::from_random(random().about("cannot generate a key")?);
         let mut locked = Locked {
             machine_id: record.machine_id.clone(),
             name: record.name.clone(),
@@ -59,20 +59,14 @@ impl Wait<'_> {
             ..Locked::default()
         };
         if self.has_data {
-            locked.uuid = self.volume.uuid().unwrap_or_default();
-            locked.cluster_keys = self.volume.header().unwrap_or_default().cluster_keys();
+            locked.uuid = volume.uuid().unwrap_or_default();
+            locked.cluster_keys = volume.header().unwrap_or_default().cluster_keys();
         }
-        let shared = Shared {
-            volume: self.volume.clone(),
-            key,
-            locked: locked.into(),
-            accepted,
-            is_done: AtomicBool::new(false),
-        };
-        let mut networks = Networks::new(&record, self.words)?;
+        let shared = Shared { gate: self.gate, key, locked: locked.into(), is_done: AtomicBool::new(false) };
+        let mut networks = Networks::new(&record, words)?;
         std::thread::scope(|scope| {
-            scope.spawn(|| shared.serve(self.words));
-            let result = self.retry(&shared, &keys, &mut networks, attempt);
+            scope.spawn(|| shared.serve(words));
+            let result = self.retry(&shared, &mut networks, attempt);
             shared.is_done.store(true, Ordering::Relaxed);
             result
         })
@@ -81,14 +75,17 @@ impl Wait<'_> {
     fn retry(
         &self,
         shared: &Shared,
-        keys: &Receiver<String>,
         networks: &mut Networks,
         mut attempt: impl FnMut(Link) -> Result,
     ) -> Result {
-        let (start, mut announced) = (Instant::now(), None);
+        let (mut start, mut announced) = (Instant::now(), None);
         loop {
             networks.rotate_if_due();
             let reached = networks.wait_for_address();
+            // Before the attempt, so that a server's return cannot fall between the two.
+            if self.timeout.is_some() && !reached.is_empty() && self.is_tang_down() {
+                start = Instant::now();
+            }
             let Err(reason) = attempt(if reached.is_empty() { Link::Offline } else { Link::Online }) else {
                 return Ok(());
             };
@@ -102,14 +99,24 @@ impl Wait<'_> {
             if std::mem::replace(&mut announced, state.clone()) != state {
                 shared.announce();
             }
-            if let Ok(passphrase) = keys.recv_timeout(RETRY_INTERVAL) {
-                match self.volume.open(Credential::Passphrase(&passphrase), STATE_NAME) {
-                    Ok(()) => break console::say("unlocked /var with the operator's key"),
-                    Err(error) => console::say(format_args!("cannot unlock /var: {error}")),
+            let pause = Instant::now();
+            while pause.elapsed() < RETRY_INTERVAL {
+                if self.gate.outcome() == Some(Ok(())) {
+                    return Ok(());
                 }
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
-        Ok(())
+    }
+
+    /// Whether the release's network works, but no Tang server responds. The previous release would wait too.
+    fn is_tang_down(&self) -> bool {
+        let has_received = |name: &str| {
+            let count = std::fs::read_to_string(format!("/sys/class/net/{name}/statistics/rx_packets"));
+            count.is_ok_and(|it| it.trim() != "0")
+        };
+        proa_base::nic::list().iter().any(|it| has_received(&it.name))
+            && self.gate.volume.header().is_ok_and(|header| tang::is_unreachable(&header))
     }
 }
 

@@ -8,17 +8,19 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc::Sender};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use proa_base::cmdline::{self, Word};
-use proa_config::encryption::{Locked, MAX_MESSAGE_BYTES, Request, Response};
+use proa_config::encryption::{CONFIRMING, Locked, MAX_MESSAGE_BYTES, Request, Response};
 use proa_key::{Keys, UnlockKey};
+use proa_network_model::ruleset::policy::Networks;
 use socket2::{Domain, Socket, Type};
 
-use super::volume::{Credential, Volume};
-use super::{About, Result};
+use super::Result;
+use super::gate::{Gate, UNCONFIRMED, Unconfirmed};
+use super::volume::Credential;
 use crate::console;
 
 /// The default of `proad.listen`, which firewalls already allow.
@@ -29,42 +31,59 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that the threads of a locked machine share.
-pub struct Shared {
-    pub volume: Volume,
+pub struct Shared<'a> {
+    pub gate: &'a Gate<'a>,
     pub key: UnlockKey,
     pub locked: Mutex<Locked>,
-    /// Receives a passphrase that unlocks the volume.
-    pub accepted: Sender<String>,
     pub is_done: AtomicBool,
 }
 
-impl Shared {
+impl Shared<'_> {
     pub fn locked(&self) -> MutexGuard<'_, Locked> {
         self.locked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Accepts a cluster key, or the passphrase of any keyslot.
+    /// Opens the volume with a cluster key, or the passphrase of any keyslot. Either may follow [`CONFIRMING`].
     fn try_key(&self, text: &str) -> Result {
+        let (text, unconfirmed) = text
+            .strip_prefix(CONFIRMING)
+            .map_or((text, Unconfirmed::Refuse), |it| (it, Unconfirmed::Confirm));
         let Locked { uuid, cluster_keys, .. } = self.locked().clone();
         let derive =
             |keys: Keys| Vec::from_iter(keys.all().map(|key| key.wrapping_key().recovery_key(&uuid)));
         let mut candidates =
             text.parse().map_or_else(|_| vec![text.to_owned(), text.trim().to_lowercase()], derive);
         candidates.dedup();
-        let found = candidates.into_iter().find(|it| self.volume.test(Credential::Passphrase(it)).is_ok());
+        let found =
+            candidates.into_iter().find(|it| self.gate.volume.test(Credential::Passphrase(it)).is_ok());
         let wrong = || {
             format!(
                 "wrong key: expected the cluster key {}, or this disk's recovery key",
                 cluster_keys.join(" or ")
             )
         };
-        self.accepted.send(found.ok_or_else(wrong)?).about("the machine is no longer locked")
+        let credential = Credential::Passphrase(found.as_ref().ok_or_else(wrong)?);
+        self.gate.open(credential, "the operator's key", unconfirmed).map_err(|error| {
+            match error.starts_with(UNCONFIRMED) {
+                true => format!(
+                    "the key is right, but {error}; if you want them, pass --confirm-parameters to proactl, or type \
+                     `{CONFIRMING}KEY` at the console"
+                ),
+                false => error,
+            }
+        })
     }
 
     /// Serves the consoles and the network until [`Self::is_done`].
     pub fn serve(&self, words: &[Word]) {
         let report = |error: &_| console::say(format_args!("cannot listen for proactl: {error}"));
         let listener = listen(words).inspect_err(report).ok().flatten();
+        // As in the firewall, an invalid list is ignored.
+        let allowed = cmdline::last(words, "firewall.cluster-networks").unwrap_or_default().to_owned();
+        let Networks(allowed) = Networks::try_from(allowed).unwrap_or_default();
+        let is_allowed = |peer: SocketAddr| {
+            allowed.is_empty() || allowed.iter().any(|it| it.contains(&peer.ip().to_canonical()))
+        };
         let mut terminals =
             Vec::from_iter(console::active().iter().filter_map(|name| Terminal::open(name).ok()));
         thread::scope(|scope| {
@@ -81,7 +100,8 @@ impl Shared {
                 while connections.len() < MAX_CONNECTIONS
                     && let Some((stream, peer)) = listener.as_ref().and_then(|it| it.accept().ok())
                 {
-                    connections.push(scope.spawn(move || self.respond(&stream, peer)));
+                    connections
+                        .extend(is_allowed(peer).then(|| scope.spawn(move || self.respond(&stream, peer))));
                 }
                 thread::sleep(POLL_INTERVAL);
             }

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use proa_key::Keys;
 
-use super::header::{Header, MACHINE_SLOT, Step, TPM, Token};
+use super::header::{Header, MACHINE_SLOT, Step, Token};
 use super::tools::{KeyFile, run};
 use super::{About, Result};
 
@@ -19,7 +19,8 @@ pub struct Volume(pub String);
 #[derive(Clone, Copy)]
 pub enum Credential<'a> {
     Passphrase(&'a str),
-    Tpm,
+    /// The ID of one of the TPM's tokens.
+    Tpm(u32),
 }
 
 impl Volume {
@@ -29,9 +30,12 @@ impl Volume {
 
     /// Creates the header, whose only keyslot has the machine key.
     pub fn format(&self, machine_key: &str, options: &[String]) -> Result {
-        let slot = format!("--key-slot={MACHINE_SLOT}");
         // With larger sectors, the volume would not open after its partition has grown by an odd amount.
-        let sector = format!("--sector-size={}", crate::sys::sector_bytes(&self.0).about(&self.0)?);
+        self.format_with_sectors(machine_key, crate::sys::sector_bytes(&self.0).about(&self.0)?, options)
+    }
+
+    pub fn format_with_sectors(&self, machine_key: &str, sector_bytes: u32, options: &[String]) -> Result {
+        let (slot, sector) = (format!("--key-slot={MACHINE_SLOT}"), format!("--sector-size={sector_bytes}"));
         let fixed =
             ["luksFormat", "--type=luks2", "--luks2-metadata-size=64k", "--key-file=-", &slot, &sector];
         let options = Vec::from_iter(options.iter().map(String::as_str));
@@ -48,11 +52,15 @@ impl Volume {
     }
 
     fn open_with(&self, credential: Credential, arguments: &[&str]) -> Result {
+        let id;
         let (options, input): (&[&str], _) = match credential {
             Credential::Passphrase(passphrase) => {
                 (&["--key-file=-", "--disable-external-tokens"], passphrase)
             }
-            Credential::Tpm => (&["--token-only", "--token-type", TPM], ""),
+            Credential::Tpm(token) => {
+                id = token.to_string();
+                (&["--token-only", "--token-id", &id], "")
+            }
         };
         run(&[&["cryptsetup", "open", &self.0], arguments, options].concat(), input).map(drop)
     }

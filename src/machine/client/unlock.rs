@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use proa_config::encryption::{Locked, MAX_MESSAGE_BYTES, Request, Response, is_uuid};
+use proa_config::encryption::{CONFIRMING, Locked, MAX_MESSAGE_BYTES, Request, Response, is_uuid};
 use proa_key::{Keys, seal_recovery_key};
 use proa_machine_api::inventory::{self, Machine};
 use proa_machine_api::{About, Code, Error, Result, context::parse_endpoint, routes};
@@ -112,6 +112,15 @@ impl<'a> Path<'a> {
     }
 }
 
+/// The operator's decisions about a locked machine.
+#[derive(Clone, Copy)]
+pub struct Consent<'a> {
+    /// The fingerprint on its console; `None` asks.
+    pub fingerprint: Option<&'a str>,
+    /// Whether it may continue with parameters that were not confirmed before.
+    pub confirms_parameters: bool,
+}
+
 /// Sends a locked machine the recovery key of its disk, once the operator has confirmed its fingerprint.
 ///
 /// # Errors
@@ -120,7 +129,7 @@ pub async fn unlock(
     cluster: Result<Cluster>,
     name: &str,
     keys: Option<&Keys>,
-    fingerprint: Option<&str>,
+    consent: Consent<'_>,
 ) -> Result {
     let path = Path::find(cluster.as_ref().ok(), name).await?;
     let locked = path.send(&Request::default()).await?;
@@ -143,7 +152,9 @@ pub async fn unlock(
         });
         format!("the disk needs the cluster key {}, and {source}; {remedy}", locked.cluster_keys.join(" or "))
     })?;
-    confirm(&locked.fingerprint(), fingerprint)?;
+    confirm(&locked.fingerprint(), consent.fingerprint)?;
+    let recovery_key =
+        if consent.confirms_parameters { format!("{CONFIRMING}{recovery_key}") } else { recovery_key };
     let sealed_key =
         seal_recovery_key(&locked.public_key, &locked.uuid, &recovery_key, proa_base::random::random()?);
     path.send(&Request { sealed_key: Some(sealed_key.ok_or("the machine's public key is invalid")?) })

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use proa_base::machine::key_file;
+use proa_base::{cmdline::Word, machine::key_file};
 use proa_boot::encryption::{self, is_encrypted};
 use proa_boot::provisioning;
 use proa_config::change::{File, words};
@@ -33,8 +33,12 @@ pub(crate) fn installed_keys() -> Result<Keys> {
 pub(crate) fn adapt(config: &mut Config) -> Result<bool> {
     let own = parameters::change(config).words();
     let all = words(&(parameters::text(config)? + &read_text(proa_boot::LOADER_FILE)));
-    let is_requested = Policy::of(&all)?.is_some();
-    if !is_requested && (!config.storage.luks.is_empty() || Policy::of(&own).is_ok_and(|it| it.is_some())) {
+    let can_encrypt = || is_encrypted() || encryption::suits_default_encryption() && can_replace_state();
+    let is_requested = Policy::of(&all)?.is_some_and(|it| !it.is_optional || can_encrypt());
+    if !is_requested
+        && (!config.storage.luks.is_empty()
+            || Policy::of(&own).is_ok_and(|it| it.is_some_and(|it| !it.is_optional)))
+    {
         return Err("the user data requests encryption, but proa.encrypt=false is set elsewhere".into());
     }
     if !is_requested && !is_encrypted() {
@@ -45,6 +49,12 @@ pub(crate) fn adapt(config: &mut Config) -> Result<bool> {
     Ok(true)
 }
 
+/// Whether the next boot would encrypt `/var`: it has no data, and `/init` has not declined before.
+fn can_replace_state() -> bool {
+    let was_skipped = encryption::has_network_record() && Policy::of(&command_line()) != Ok(None);
+    provisioning::is_disposable("/".as_ref()) && !was_skipped && !Path::new("/run/systemd/container").exists()
+}
+
 /// Makes sure that `/var` is encrypted and that the cluster key unlocks it, before anything is written there. Returns
 /// that key, unless the machine reboots.
 pub(crate) fn prepare(config: &Config, new_keys: Option<&Keys>) -> Result<Keys> {
@@ -52,11 +62,7 @@ pub(crate) fn prepare(config: &Config, new_keys: Option<&Keys>) -> Result<Keys> 
     if is_encrypted() {
         return encryption::enroll(&keys).map(|()| keys);
     }
-    let was_skipped = encryption::has_network_record() && Policy::of(&command_line()) != Ok(None);
-    if !provisioning::is_disposable("/".as_ref())
-        || was_skipped
-        || Path::new("/run/systemd/container").exists()
-    {
+    if !can_replace_state() {
         return Err("cannot encrypt /var, because it is already in use; install the machine again".into());
     }
     encryption::request(network::files(config))?;
@@ -72,15 +78,20 @@ pub(crate) fn prepare(config: &Config, new_keys: Option<&Keys>) -> Result<Keys> 
 
 /// Records whether the valid parts of failed user data request encryption.
 pub(crate) fn note_request(config: &Config) -> Result {
-    match Policy::of(&parameters::change(config).words()) {
-        Ok(None) => system::remove(REQUEST_FILE),
-        Ok(Some(_)) | Err(_) => system::save(REQUEST_FILE, &true),
+    match is_wanted(&parameters::change(config).words()) {
+        false => system::remove(REQUEST_FILE),
+        true => system::save(REQUEST_FILE, &true),
     }
+}
+
+fn is_wanted(words: &[Word]) -> bool {
+    Policy::is_required(words)
+        || Policy::of(words) != Ok(None) && encryption::suits_default_encryption() && can_replace_state()
 }
 
 /// Checks that the boot may continue without the user data.
 pub(crate) fn check_skip(has_key: bool) -> Result {
-    let is_requested = Policy::of(&command_line()) != Ok(None) || Path::new(REQUEST_FILE).exists();
+    let is_requested = is_wanted(&command_line()) || Path::new(REQUEST_FILE).exists();
     match is_encrypted() {
         true if !has_key => Err(NO_KEY.into()),
         false if is_requested && provisioning::is_disposable("/".as_ref()) => {

@@ -50,7 +50,7 @@ impl Updater {
                 missing =
                     regressions.unwrap_or_else(|error| vec![format!("systemd is not responding: {error}")]);
             }
-            match watch.see(rules, &Observation { at: since_boot(), missing: missing.clone() }) {
+            match watch.see(rules, &Observation { at: self.since_unlock(), missing: missing.clone() }) {
                 Verdict::Good => {
                     install::mark_good(&*self.medium, &self.disk, self.record.slot)?;
                     self.is_on_trial = false;
@@ -79,7 +79,7 @@ impl Updater {
                     tracing::error!("rolling back version {}: {why}", self.record.version);
                     self.note(&format!(
                         "the boot health check timed out after {} s: {why}",
-                        since_boot().as_secs()
+                        self.since_unlock().as_secs()
                     ));
                     self.is_on_trial = false;
                     // It has another try if the updater was restarted in the meantime.
@@ -98,9 +98,10 @@ impl Updater {
     /// for a release may restart the machine by itself; and not where the person may do it
     /// to be rid of a release that does not run well.
     pub(crate) fn end(&mut self) {
-        let may_be_good = self.is_on_trial && !self.has_failed_unit;
+        let may_be_good =
+            self.is_on_trial && !self.has_failed_unit && self.since_unlock() < self.config.boot_deadline;
         let Some(installed) = self.kept.installed.as_mut().filter(|_| may_be_good) else { return };
-        if installed.is_tried_again || since_boot() >= self.config.boot_deadline {
+        if installed.is_tried_again {
             return;
         }
         installed.is_tried_again = true;
@@ -113,6 +114,11 @@ impl Updater {
             }
             Err(error) => tracing::warn!("{}", proa_base::cli::chain(&error)),
         }
+    }
+
+    /// The time of this boot without its wait for the disk's key, which says nothing about the release.
+    pub(crate) fn since_unlock(&self) -> Duration {
+        since_boot().saturating_sub(Duration::from_secs(self.record.locked_s))
     }
 
     fn set_tries(&self, tries: u8) -> Result<(), Error> {

@@ -30,6 +30,8 @@ pub const INTERFACE: &str = "com.coreos.update1.Manager";
 /// How long a wish may wait for the updater: less than its client waits, so that what
 /// a client was refused is not done all the same.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+/// The same for a rollback, which may have to enroll a slow TPM.
+pub(crate) const ROLLBACK_WITHIN: Duration = Duration::from_secs(110);
 /// Between two tries to have the name.
 const RETRY: Duration = Duration::from_secs(5);
 /// Between two signals of progress: a person sees no more.
@@ -107,11 +109,12 @@ impl Manager {
     async fn ask(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<(), String>>) -> Command,
+        timeout: Duration,
     ) -> fdo::Result<()> {
         self.check_ready()?;
         let (answer, answered) = oneshot::channel();
         self.commands.try_send(command(answer)).map_err(|_| busy())?;
-        let answered = tokio::time::timeout(ANSWER_WITHIN, answered).await.map_err(|_| busy())?;
+        let answered = tokio::time::timeout(timeout, answered).await.map_err(|_| busy())?;
         answered.map_err(|_| busy())?.map_err(fdo::Error::Failed)
     }
 }
@@ -136,11 +139,11 @@ impl Manager {
     }
 
     async fn reset_status(&self) -> fdo::Result<()> {
-        self.ask(Command::Reset).await
+        self.ask(Command::Reset, ANSWER_WITHIN).await
     }
 
     async fn rollback(&self) -> fdo::Result<()> {
-        self.ask(Command::Rollback).await
+        self.ask(Command::Rollback, ROLLBACK_WITHIN).await
     }
 
     #[zbus(out_args("last_checked_time", "progress", "current_operation", "new_version", "new_size"))]

@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use zbus::{Connection, DBusError as _, DynamicType, MatchRule, MessageStream, fdo, message::Type};
 
 use crate::{
-    bus::{INTERFACE, NAME, PATH, Wire},
+    bus::{INTERFACE, NAME, PATH, ROLLBACK_WITHIN, Wire},
     systemd,
 };
 
@@ -73,7 +73,19 @@ impl Updater {
     /// # Errors
     /// [`ClientError::NoBus`].
     pub async fn connect(socket: &Path) -> Result<Self, ClientError> {
-        let connected = systemd::connect(socket).await;
+        Self::connect_for(socket, Duration::ZERO).await
+    }
+
+    /// Connects for a rollback, which may take longer than other calls.
+    ///
+    /// # Errors
+    /// [`ClientError::NoBus`].
+    pub async fn connect_for_rollback(socket: &Path) -> Result<Self, ClientError> {
+        Self::connect_for(socket, ROLLBACK_WITHIN).await
+    }
+
+    async fn connect_for(socket: &Path, work: Duration) -> Result<Self, ClientError> {
+        let connected = systemd::connect_for(socket, work).await;
         let failed = |source| ClientError::NoBus { socket: socket.display().to_string(), source };
         connected.map(Self).map_err(failed)
     }

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use crate::{
-    boot::{failure_json, since_boot},
+    boot::failure_json,
     bus::{self, Command, Status},
     error::{Error, file},
     http::Http,
@@ -284,7 +284,7 @@ impl Updater {
             // It has to run for a while, and not to show that all is well, for nothing may be:
             // the store may lack the machines that still run what this one was taken back from.
             engine::Start::WentBack => {
-                watchdog::sleep(self.config.good_after.saturating_sub(since_boot())).await;
+                watchdog::sleep(self.config.good_after.saturating_sub(self.since_unlock())).await;
                 install::mark_good(&*self.medium, &self.disk, self.record.slot)?;
             }
             engine::Start::NeedReboot(installed) => {

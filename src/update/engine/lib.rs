@@ -13,6 +13,7 @@ pub mod client;
 mod conf;
 pub mod daemon;
 pub mod download;
+mod encryption;
 pub mod error;
 pub mod http;
 pub mod install;

@@ -292,6 +292,7 @@ impl Updater {
     async fn activate(&mut self, state: &State) -> Result<Event, Error> {
         let target = state.target().expect("something is being installed");
         let sealed = self.sealed.take().expect("it was sealed");
+        self.trust(&target.root_hash, self.offer.as_ref().map(|it| it.cluster_version)).await?;
         let baseline = crate::baseline::take(&self.config).await;
         let installed = Installed {
             version: target.version.clone(),

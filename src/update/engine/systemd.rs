@@ -22,9 +22,14 @@ type Row = (String, String, String, String, String, String, OwnedObjectPath, u32
 /// # Errors
 /// D-Bus's.
 pub async fn connect(socket: &Path) -> zbus::Result<Connection> {
+    connect_for(socket, Duration::ZERO).await
+}
+
+/// A connection for calls that may take `work` longer than others.
+pub(crate) async fn connect_for(socket: &Path, work: Duration) -> zbus::Result<Connection> {
     let connecting = async {
         let stream = UnixStream::connect(socket).await?.into_std()?;
-        Builder::unix_stream(stream).method_timeout(CALL_TIMEOUT).build().await
+        Builder::unix_stream(stream).method_timeout(CALL_TIMEOUT + work).build().await
     };
     match tokio::time::timeout(CALL_TIMEOUT, connecting).await {
         Ok(connected) => connected,

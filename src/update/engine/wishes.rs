@@ -78,8 +78,10 @@ impl Updater {
             return Err(refuse("the other slot contains the same system as the running one"));
         }
         let version = self.kept.versions.get(&there.root_hash.to_string()).cloned().unwrap_or_default();
-        let cluster_version = self.kept.cluster_versions.get(&there.root_hash.to_string());
-        self.keep_features(cluster_version.copied().unwrap_or_default()).await?;
+        let cluster_version =
+            self.kept.cluster_versions.get(&there.root_hash.to_string()).copied().unwrap_or_default();
+        self.keep_features(cluster_version).await?;
+        self.trust(&there.root_hash, (!version.is_empty()).then_some(cluster_version)).await?;
         let target = Target { version, root_hash: there.root_hash, size_bytes: 0 };
         let before = self.kept.clone();
         self.remember_failure("it was rolled back manually", false);

@@ -44,6 +44,12 @@ pub struct BootRecord {
     /// What should have started before this slot and did not.
     #[serde(default)]
     pub refusals: Vec<Refusal>,
+    /// Whether `/var` is encrypted.
+    #[serde(default)]
+    pub is_encrypted: bool,
+    /// The seconds for which this boot has waited for the key of `/var`.
+    #[serde(default)]
+    pub locked_s: u64,
 }
 
 /// A slot that could not be started.

@@ -17,10 +17,11 @@ fn visit(site: &Site) -> usize {
 }
 
 #[test]
-#[ignore = "long: make prove STAGES=encryption-outages"]
+#[ignore = "long: make nightly STAGES=encryption-outages"]
 fn a_cluster_returns_from_a_power_failure_and_recovers_a_machine_that_missed_a_rotation() {
-    let Some(site) = Site::start(&format!("--set proa.encrypt=true --tang {TANG} --image media/../proa.img"))
-    else {
+    let Some(site) = Site::start(&format!(
+        "--set proa.encrypt=true --set proa.unbound-tpm --tang {TANG} --image media/../proa.img"
+    )) else {
         return;
     };
     let (operator, tang) = (&site.operator, Server::tang(&site));

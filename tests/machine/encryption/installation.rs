@@ -13,11 +13,13 @@ fn a_machine_installs_and_encrypts_itself_with_nothing_typed() {
         script("docs/encryption.md", "proactl init", &[("proactl init prod", ""), ("build/media", "media")]);
     let Some(site) = Site::start(&format!("--size 1 {flags}")) else { return };
     site.operator.run("truncate -s 3G 1.disk");
-    let host =
-        Host::power_on(&site, 1, true, &(CDROM.replace("FILE", "HOME/prod/proa.iso") + " -boot order=cd"));
+    let host = Host::with_uefi(&site, &CDROM.replace("FILE", "HOME/prod/proa.iso"));
     host.hear(INSTALLED);
+    host.hear("init: rebooting from the installed disk");
+    host.hear("init: encrypting /var");
     wait_until_healthy(&site);
-    site.operator.wait_for("proactl disk encryption", &[" tpm"]);
+    site.operator.wait_for("proactl disk encryption | grep -v unbound", &[" tpm"]);
     drop(host);
+    Host::with_uefi(&site, "").hear("init: unlocked /var with the TPM");
     assert!(opens(&site, 1, "prod/key.txt"));
 }

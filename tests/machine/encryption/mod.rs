@@ -1,5 +1,6 @@
 //! Encrypted machines in QEMU, with swtpm and Debian's Tang server.
 
+mod binding;
 mod cluster;
 mod installation;
 mod power_cuts;
@@ -8,16 +9,19 @@ mod recovery;
 mod tang;
 mod torn_headers;
 mod tpm;
+mod updates;
 
 use std::ops::{Deref, DerefMut};
 use std::process::Child;
 
 use proa_qemu::spawn::spawn;
-use proa_test_support::console::{DRIVE_OPTIONS, Machine};
+use proa_test_support::console::{DRIVE_OPTIONS, Machine, UEFI};
 
 use crate::unattended::site::Site;
 
 pub const TANG: &str = "http://10.99.0.254:7500";
+/// The flags of `proactl init` for machines with a BIOS and a TPM, which boot faster than those with UEFI.
+const WITH_BIOS: &str = "--encrypt --set proa.unbound-tpm";
 /// The start of the state partition.
 const STATE_MIB: u64 = 1281;
 /// A secret, a volume's content, a log entry and a data disk's content.
@@ -67,6 +71,11 @@ impl Host {
         Self(site.power_on(number, "raw", &arguments), tpm)
     }
 
+    /// Starts the only machine with UEFI and a TPM.
+    fn with_uefi(site: &Site, arguments: &str) -> Self {
+        Self::power_on(site, 1, true, &format!("-bios {UEFI} {arguments}"))
+    }
+
     /// Boots a machine without a data disk as [`Site::boot_directly`] does.
     pub fn boot_directly(site: &Site, number: usize, has_tpm: bool) -> Self {
         let (tpm, arguments) = has_tpm.then(|| start_tpm(site, number)).unzip();
@@ -97,7 +106,12 @@ impl DerefMut for Host {
 
 /// The TPM, and QEMU's arguments for it.
 fn start_tpm(site: &Site, number: usize) -> (Server, String) {
-    site.operator.attempt(&format!("mkdir -p {number}.tpm; rm -f {number}.socket"));
+    // The emulated firmware hashes the boot program once for each active bank.
+    site.operator.run(&format!(
+        "rm -f {number}.socket; [ -d {number}.tpm ] || {{
+             mkdir {number}.tpm; swtpm_setup --tpm2 --tpmstate {number}.tpm --pcr-banks sha256 --config /dev/null >/dev/null
+         }}"
+    ));
     let options = format!("--tpmstate dir={number}.tpm --ctrl type=unixio,path={number}.socket");
     let server = Server::start(site, &format!("exec swtpm socket --tpm2 {options}"));
     site.operator.wait_for(&format!("sleep 0.2; find {number}.socket -type s -printf ready"), &["ready"]);
@@ -168,4 +182,12 @@ fn opens(site: &Site, number: usize, key_file: &str) -> bool {
          done"
     );
     site.operator.attempt(&script).0
+}
+
+/// A script that prints whether the TPM is `released` or has `refused` the key of a volume that has its tokens.
+fn try_tpm(device: &str) -> String {
+    format!(
+        "cryptsetup luksDump {device} | grep -q systemd-tpm2
+         cryptsetup open --test-passphrase --token-only {device} && echo released || echo refused"
+    )
 }

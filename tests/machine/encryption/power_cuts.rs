@@ -5,7 +5,7 @@ use std::time::Duration;
 use proa_test_support::console::PATIENCE;
 
 use super::powered::{Powered, seeded};
-use super::{Server, new_disks, on_machine, opens, search, single_site, wait_until_healthy};
+use super::{Server, WITH_BIOS, new_disks, on_machine, opens, search, single_site, wait_until_healthy};
 
 const CUTS: usize = 10;
 
@@ -26,7 +26,7 @@ const STEPS: [(&str, u64); CUTS] = [
 #[test]
 #[ignore = "long: make nightly STAGES=encryption"]
 fn ten_cuts_during_the_first_boot_lose_no_key() {
-    let Some(site) = single_site("--encrypt") else { return };
+    let Some(site) = single_site(WITH_BIOS) else { return };
     let mut random = seeded();
     for steps in [&STEPS[..5], &STEPS[5..9], &STEPS[9..]] {
         new_disks(&site, 1);
@@ -51,7 +51,7 @@ fn ten_cuts_during_the_first_boot_lose_no_key() {
 #[test]
 #[ignore = "long: make nightly STAGES=encryption"]
 fn ten_cuts_during_key_rotations_leave_a_disk_that_the_machines_key_unlocks() {
-    let Some(site) = single_site("--encrypt") else { return };
+    let Some(site) = single_site(WITH_BIOS) else { return };
     let (operator, mut random, mut machine) = (&site.operator, seeded(), Powered::on(&site));
     wait_until_healthy(&site);
     operator.run("cp prod/key.txt 0-key.txt");

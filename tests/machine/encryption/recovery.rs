@@ -5,7 +5,7 @@ use proa_test_support::prerequisites::image_dir;
 use proa_test_support::publisher::make_slot;
 use proa_test_support::released;
 
-use super::{Host, MARKERS, STATE_MIB, Server, TANG};
+use super::{Host, MARKERS, STATE_MIB, Server, TANG, WITH_BIOS};
 use super::{
     check_markers, new_disks, on_machine, opens, search, single_site, wait_until_healthy, write_markers,
 };
@@ -13,7 +13,7 @@ use crate::unattended::site::Site;
 
 /// An encrypted machine with data, powered off.
 fn installed() -> Option<Site> {
-    let site = single_site("--encrypt --set update.boot-deadline=45s")?;
+    let site = single_site(&format!("{WITH_BIOS} --set update.boot-deadline=45s"))?;
     let _host = Host::power_on(&site, 1, true, "");
     wait_until_healthy(&site);
     write_markers(&site);

@@ -11,7 +11,8 @@ use proa_test_support::forgetful_disk::ForgetfulDisk;
 
 use super::powered::{Powered, seeded};
 use super::{
-    STATE_MIB, Server, check_markers, opens, search, single_site, wait_until_healthy, write_markers,
+    STATE_MIB, Server, WITH_BIOS, check_markers, opens, search, single_site, wait_until_healthy,
+    write_markers,
 };
 
 /// Both copies of the metadata and the keyslots, on the system disk and on the data disk.
@@ -28,7 +29,7 @@ fn cuts(random: &mut fastrand::Rng) -> Range<u32> {
 #[test]
 #[ignore = "long: make prove STAGES=encryption"]
 fn the_first_boot_recovers() {
-    let Some(site) = single_site("--encrypt") else { return };
+    let Some(site) = single_site(WITH_BIOS) else { return };
     let mut random = seeded();
     let mut left = [(); 2].map(|()| cuts(&mut random));
     let machine = loop {
@@ -71,7 +72,7 @@ fn a_rotation_recovers_the_data_disk() {
 
 /// Each round interrupts a new rotation, and completes it after the reboot.
 fn tear_each_write_of_a_rotation(index: usize) {
-    let Some(site) = single_site("--encrypt") else { return };
+    let Some(site) = single_site(WITH_BIOS) else { return };
     let (operator, mut random, mut machine) = (&site.operator, seeded(), Powered::on(&site));
     wait_until_healthy(&site);
     write_markers(&site);

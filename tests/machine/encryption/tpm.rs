@@ -1,15 +1,18 @@
-//! One machine with a TPM and a data disk, from its first boot to its retirement.
+//! One machine with UEFI, a TPM, a data disk and the default settings, from its first boot to its retirement.
 
-use super::{Host, check_markers, on_machine, opens, search, single_site, wait_until_healthy, write_markers};
+use super::{
+    Host, check_markers, on_machine, opens, search, single_site, try_tpm, wait_until_healthy, write_markers,
+};
 
 #[test]
 fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
-    let Some(site) = single_site("--encrypt") else { return };
-    let (operator, host) = (&site.operator, Host::power_on(&site, 1, true, ""));
+    let Some(site) = single_site("") else { return };
+    let (operator, host) = (&site.operator, Host::with_uefi(&site, ""));
     host.hear("init: encrypting /var");
     wait_until_healthy(&site);
     write_markers(&site);
-    operator.wait_for("proactl disk encryption", &[" tpm", " data1 "]);
+    operator.wait_for("proactl disk encryption", &[" tpm\n", " data1 "]);
+    operator.expect(&on_machine(&try_tpm("/dev/vda9")), "refused");
     operator.expect_error("proactl config set --all proa.encrypt=false", "cannot be decrypted");
     operator.expect_error("proactl config set --all update.proxy=http://a:b@c", "contains a credential");
     operator.expect_error("proactl auth disable --yes", "needs the cluster key for recovery");
@@ -20,7 +23,7 @@ fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
 
     // The TPM is cleared, and the operator tries the old key on the boot partition.
     operator.run("rm -r 1.tpm; mcopy -i 1.disk@@1M prod/key.txt ::");
-    let host = Host::power_on(&site, 1, true, "");
+    let host = Host::with_uefi(&site, "");
     let fingerprint = host.fingerprint("the TPM does not unlock it");
     operator.expect_error("proactl status", "10.99.0.1:2387 is locked: the TPM does not unlock it");
     let unlock = |flags: &str| format!("proactl disk unlock 10.99.0.1 {flags}");
@@ -33,13 +36,13 @@ fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
     );
     operator.run(&unlock(&format!("--key-file new-key.txt --fingerprint {fingerprint}")));
     check_markers(&site);
-    operator.wait_for("proactl disk encryption", &[" tpm"]);
+    operator.wait_for("proactl disk encryption", &[" tpm\n"]);
     drop(host);
     assert!(opens(&site, 1, "new-key.txt") && !opens(&site, 1, "prod/key.txt"));
 
     operator.run("for disk in plain kept; do mkdir $disk; echo old-$disk >$disk/file; mkfs.ext4 -qd $disk 1.$disk 8M; done");
     let drives = ["plain", "kept"].map(|it| format!("-drive file=HOME/1.{it},format=raw,if=virtio"));
-    let host = Host::power_on(&site, 1, true, &drives.join(" "));
+    let host = Host::with_uefi(&site, &drives.join(" "));
     host.hear("init: unlocked /var with the TPM");
     wait_until_healthy(&site);
     operator.expect(&on_machine("cryptsetup luksDump /dev/vda9 | grep -c \": luks2$\""), "3");

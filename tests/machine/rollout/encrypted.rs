@@ -26,7 +26,7 @@ fn a_cluster_updates_and_rolls_back_without_a_failed_request() {
     let flags = format!(
         "--set network.floating-ip=10.99.0.100 --set update.good-after=5s --set update.lock-interval=5s \
          --set update.server=http://127.0.0.1:2388/v1/update/ --set proa.encrypt=true --tang {TANG} \
-         --image media/../proa.img"
+         --set proa.unbound-tpm --image media/../proa.img"
     );
     let Some(site) = Site::start(&flags) else { return };
     let (operator, _tang, webhook) = (&site.operator, Server::tang(&site), Webhook::start());
