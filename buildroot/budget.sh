@@ -5,8 +5,8 @@ cd "$(dirname "$0")/.."
 
 binary=$1
 mib=$((1024 * 1024))
-most_binary=$((28 * mib))
-most_image=$((100 * mib))
+most_binary=$((32 * mib))
+most_image=$((104 * mib))
 # Installed machines have slots of 192 MiB.
 most_root=$((184 * mib))
 
