@@ -6,9 +6,13 @@ use proa_base::cli::chain;
 use proa_fleet_model::runtime::readiness::Check;
 use proa_fleet_model::service::container::STATUS_HEALTHY;
 use proa_fleet_model::unit_name::UnitName;
-use proa_network_client::client;
+use proa_network_client::{client, host_access};
 
-use crate::{Error, replica::Replica};
+use crate::replica::{self, Replica};
+use crate::{Error, files};
+
+/// Exists in the directory of a replica that has rules in the machine's network.
+const HOST_RULES_MARKER: &str = "host-rules";
 
 fn member(replica: &Replica) -> Option<&str> {
     replica.instance.network.needs_netd().then(|| replica.unit.as_str())
@@ -30,6 +34,16 @@ pub fn attach(
     Ok(((!instance.network.networks.is_empty()).then_some(attached.address), attached.options))
 }
 
+/// Keeps a replica in the machine's network from the destinations that its service has not asked for.
+pub fn restrict_host_access(replica: &Replica, cgroup: &str) -> Result<(), Error> {
+    if !replica.instance.network.restricts_host_access() {
+        return Ok(());
+    }
+    files::write(&replica::directory(&replica.unit).join(HOST_RULES_MARKER), "")?;
+    host_access::restrict(replica.unit.as_str(), cgroup, &replica.instance.network)
+        .map_err(Error::io("restrict the container's access to the machine"))
+}
+
 /// Puts the replica into rotation or takes it out, according to its status text.
 pub fn set_health(replica: &Replica, status: &str) -> Result<(), Error> {
     let set = if status == STATUS_HEALTHY { client::set_healthy } else { client::set_unhealthy };
@@ -48,8 +62,13 @@ pub fn drain(replica: &Replica) {
     }
 }
 
-/// Releases the unit's address, if it has one.
+/// Releases the unit's address or rules, if it has any.
 pub fn detach(unit: &UnitName) {
+    if replica::directory(unit).join(HOST_RULES_MARKER).exists()
+        && let Err(error) = host_access::release(unit.as_str())
+    {
+        eprintln!("warning: cannot remove the container's rules: {error}");
+    }
     if let Err(error) = client::detach(unit.as_str()) {
         eprintln!("warning: {}", chain(&error));
     }

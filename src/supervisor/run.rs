@@ -105,6 +105,8 @@ fn prepare(replica: &Replica) -> Result<(Command, Lifecycle, Vec<Claim>), Error>
     let network_owner = NetworkOwner::wait(instance);
     extra_options.extend(network_owner.iter().flat_map(|owner| owner.options.clone()));
     let own_cgroup = files::read_trimmed("/proc/self/cgroup")?;
+    let cgroup = proa_docker_model::owner::cgroup(&own_cgroup);
+    network::restrict_host_access(replica, cgroup)?;
     let launch = Launch {
         unit,
         instance,
@@ -112,7 +114,7 @@ fn prepare(replica: &Replica) -> Result<(Command, Lifecycle, Vec<Claim>), Error>
         placeholders: &placeholders,
         address,
         image_id: &image.id,
-        cgroup: proa_docker_model::owner::cgroup(&own_cgroup),
+        cgroup,
         directory: &directory.to_string_lossy(),
         neighbors: &replica::running_units(),
         extra_options: &extra_options,

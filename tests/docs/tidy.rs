@@ -45,7 +45,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/machine/client",           "proa-machine-client",           Kind::Io,     &["proa-base", "proa-config", "proa-fleet-client", "proa-fleet-model", "proa-key", "proa-machine-api", "proa-transport"]),
     ("src/machine/host",             "proa-machine-host",             Kind::Io,     &["proa-base", "proa-config", "proa-etcd-client", "proa-fleet-model", "proa-fleet-registry", "proa-key", "proa-machine-api", "proa-machine-client", "proa-system", "proa-transport"]),
     ("src/metrics",                  "proa-metrics",                  Kind::Io,     &[]),
-    ("src/network/client",           "proa-network-client",           Kind::Io,     &["proa-base", "proa-fleet-model", "proa-fleet-registry", "proa-network-model"]),
+    ("src/network/client",           "proa-network-client",           Kind::Io,     &["proa-base", "proa-fleet-model", "proa-fleet-registry", "proa-network-model", "proa-system"]),
     ("src/network/daemon",           "proa-network-daemon",           Kind::Daemon, &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-fleet-model", "proa-fleet-registry", "proa-key", "proa-metrics", "proa-network-client", "proa-network-model", "proa-system", "proa-transport"]),
     ("src/network/model",            "proa-network-model",            Kind::Pure,   &["proa-fleet-model"]),
     ("src/podman/executor",          "proa-podman-executor",          Kind::Io,     &["proa-base", "proa-podman-model", "proa-system"]),

@@ -82,8 +82,8 @@ pub fn store_prefixes(service: &mut Service) {
 /// The protected destinations that a service asks for. Those of a sidecar go to its owner later.
 pub fn access(service: &mut Service) {
     const KEY: &str = "x-proa.access";
-    if service.spec.network.networks.is_empty() && !sidecars::is_sidecar(service.node) {
-        return service.ignore(KEY, "it applies only in the service network");
+    if service.node.text("network_mode") == "none" {
+        return service.ignore(KEY, "the container has no network");
     }
     let parse =
         |item: &Node| serde_json::from_value(item.string().into()).expect("the schema has checked it");

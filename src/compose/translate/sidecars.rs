@@ -116,7 +116,10 @@ fn conflict(
 
 fn join(sidecar: &mut Definition, owner: &mut Definition) {
     owner.spec.network.routes.append(&mut sidecar.spec.network.routes);
-    if let (Some(asked), Some(all)) = (sidecar.spec.network.access.take(), &mut owner.spec.network.access) {
+    // In the machine's network, each container is restricted by itself.
+    if !owner.spec.network.restricts_host_access()
+        && let (Some(asked), Some(all)) = (sidecar.spec.network.access.take(), &mut owner.spec.network.access)
+    {
         all.extend(asked);
     }
     let quota = &mut owner.spec.network.store_quota_bytes;

@@ -1,6 +1,7 @@
 //! The client of netd, and the kernel's network configuration, which netd and a replica's supervisor both change.
 
 pub mod client;
+pub mod host_access;
 pub mod namespace;
 pub mod netlink;
 pub mod ports;

@@ -46,6 +46,7 @@ macro_rules! rules {
 }
 
 pub mod host;
+pub mod host_access;
 pub mod policy;
 pub mod user_data;
 

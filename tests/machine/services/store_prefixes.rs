@@ -102,6 +102,27 @@ fn only_a_stack_and_operators_use_the_prefix_that_it_has_reserved() {
     machine.wait_for(&format!("{blog} put /service/bank/leader me"));
 }
 
+/// A service and its sidecar in the machine's network, of which only the sidecar asks for the store.
+fn the_machines_network_gives_no_access_by_itself(machine: &Machine) {
+    let service = "image: busybox, pull_policy: never, init: true, command: sleep 1000, deploy: {update_config: {monitor: 1s}}";
+    machine.write(
+        "/host/compose.yaml",
+        format!(
+            "services:\n  web: {{{service}, network_mode: host}}\n  \
+             side: {{{service}, network_mode: 'service:web', x-proa: {{access: [store]}}}}\n"
+        ),
+    );
+    expect(machine, "fleetctl up --timeout 3m /host/compose.yaml", 0, &[]);
+    for address in ["127.0.0.1:2379", "172.17.42.1:2379", "127.0.0.1:4001"] {
+        let request = format!("wget -T 10 -O- {address}/version");
+        expect(machine, &format!("fleetctl exec host-web {request}"), 1, &["refused"]);
+        expect(machine, &format!("fleetctl exec host-side {request}"), 0, &["etcdserver"]);
+    }
+    expect(machine, "fleetctl run host-web wget -T 10 -O- 127.0.0.1:2379/version", 1, &["refused"]);
+    expect(machine, "fleetctl down /host/compose.yaml", 0, &[]);
+    machine.wait_for("! nft list tables | grep proa-host");
+}
+
 #[test]
 fn without_a_cluster_key_a_member_still_keeps_stacks_apart() {
     if !has_image() || !as_root_in_namespaces() {
@@ -117,4 +138,5 @@ fn without_a_cluster_key_a_member_still_keeps_stacks_apart() {
     up(machine, "bank", "/service/bank/", 0, &["the cluster has no key"]);
     only_the_owner_uses_its_keys(machine, &[&blog]);
     expect(machine, &format!("{blog} snapshot save /tmp/snapshot"), 0, &[]);
+    the_machines_network_gives_no_access_by_itself(machine);
 }

@@ -52,6 +52,11 @@ impl Network {
         self.access.as_ref().is_none_or(|all| all.contains(&destination))
     }
 
+    /// Whether its replicas use the machine's network, in which they reach only the destinations that it lists.
+    pub fn restricts_host_access(&self) -> bool {
+        self.networks.is_empty() && self.access.is_some()
+    }
+
     /// See [`Route::has_policy`].
     pub fn has_policies(&self) -> bool {
         self.routes.iter().any(Route::has_policy)

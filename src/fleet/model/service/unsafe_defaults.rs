@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{container::Mount, container::MountSource, spec::Spec};
+use super::{container::Mount, container::MountSource, spec::Spec, spec::Workload};
 
 /// Something that `fleetctl up` no longer allows without a line in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -19,7 +19,8 @@ pub enum UnsafeDefault {
 /// Those of one version.
 pub fn of(spec: &Spec) -> Vec<UnsafeDefault> {
     let network = &spec.network;
-    let has_full_access = network.access.is_none() && !network.networks.is_empty();
+    let is_on_host = matches!(&spec.workload, Workload::Container(it) if it.options.iter().any(|it| it == "--network=host"));
+    let has_full_access = network.access.is_none() && (is_on_host || !network.networks.is_empty());
     let mut guarded = network.routes.iter().filter(|it| it.policy.restricts_access());
     let is_bypassed = guarded
         .any(|route| network.ports.iter().any(|it| it.address.is_none() && Some(it.target) == route.port));
@@ -40,7 +41,7 @@ mod tests {
 
     use super::UnsafeDefault::{FullAccess, WritableCopy};
     use super::*;
-    use crate::service::{container::Container, spec::Workload};
+    use crate::service::container::Container;
 
     #[test]
     fn only_a_version_without_the_safe_defaults_has_any() {
