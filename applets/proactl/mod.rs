@@ -15,6 +15,7 @@ mod security;
 mod shell;
 mod target;
 mod trash;
+mod unsaved_files;
 mod update;
 mod validate;
 mod volume;
@@ -229,6 +230,7 @@ fn main(args: Vec<String>) -> ExitCode {
         "cluster",
         "confirm-parameters",
         "defaults",
+        "discard-file-changes",
         "dry-run",
         "encrypt",
         "existing",

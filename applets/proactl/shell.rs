@@ -107,6 +107,14 @@ async fn open(peer: Peer<'_>) -> Result<(tokio::sync::mpsc::Sender<Frame>, hyper
     ))
 }
 
+/// Runs a command as root, passes each line of its output to `line`, and returns its exit status.
+pub async fn run_without_input(peer: Peer<'_>, command: Vec<String>, line: impl FnMut(&str)) -> Result<u8> {
+    let (sender, output) = open(peer).await?;
+    sender.send(Frame::Start(Start { command, user: None, terminal: None })).await?;
+    sender.send(Frame::Stdin(Vec::new())).await?;
+    peer.lines(output, line).await
+}
+
 impl Shell {
     pub async fn run(self, target: &Target) -> Result<u8> {
         let shell = Exec {
@@ -136,10 +144,8 @@ impl Exec {
             return exec::session(start, sender, output).await.about(&machine.name);
         }
         let runs = machines.iter().map(|machine| async {
-            let (sender, output) = open(cluster.on(machine)).await?;
-            sender.send(Frame::Start(start.clone())).await?;
-            sender.send(Frame::Stdin(Vec::new())).await?;
-            exit_status(machine, cluster.on(machine).lines(output, printer(machine, &machines)).await?)
+            let print = printer(machine, &machines);
+            exit_status(machine, run_without_input(cluster.on(machine), start.command.clone(), print).await?)
         });
         all_succeeded(observe::gather(runs.collect()).await).map(|()| 0)
     }

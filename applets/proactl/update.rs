@@ -41,6 +41,9 @@ struct Publish {
     /// channel that gets the release (default stable)
     #[argh(option, default = "String::from(\"stable\")")]
     channel: String,
+    /// publish even if the reboots discard writes to files that 0.2.0 has mounted
+    #[argh(switch)]
+    discard_file_changes: bool,
     /// do not follow the rollout
     #[argh(switch)]
     no_wait: bool,
@@ -155,7 +158,11 @@ impl Publish {
         cluster.any().call(routes::VERIFY_RELEASE, "", &envelope).await?;
         let reports = observe::all(&cluster).await?;
         let unconfigured = updates::unconfigured(&reports);
-        let plan = publish::plan(&version, &self.channel, &cluster.view().await?.rollouts, &reports);
+        let view = cluster.view().await?;
+        if !self.discard_file_changes {
+            Box::pin(super::unsaved_files::check(&cluster, &view, &reports)).await?;
+        }
+        let plan = publish::plan(&version, &self.channel, &view.rollouts, &reports);
         if !consent(self.dry_run, self.yes).approves(&cluster.context, &plan)? {
             return Ok(());
         }

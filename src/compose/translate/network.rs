@@ -98,6 +98,9 @@ pub fn store_quota(service: &mut Service) {
     let network = &mut service.spec.network;
     match u64::try_from(bytes) {
         Ok(0) | Err(_) => service.refuse_at(node, KEY, "expected a positive size, such as 256m"),
+        Ok(_) if network.networks.is_empty() && !sidecars::is_sidecar(service.node) => {
+            service.ignore(KEY, "the store recognizes a stack only in the service network");
+        }
         Ok(bytes) if network.access.as_ref().is_some_and(|all| all.contains(&Access::Store)) => {
             network.store_quota_bytes = Some(bytes);
         }

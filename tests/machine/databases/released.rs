@@ -6,6 +6,7 @@ use std::fs;
 
 use proa_test_support::userland::{Cluster, Machine};
 use proa_test_support::{debian_image::Image, place::Place, prerequisites::has_image, released};
+use proa_test_support::{namespaces::run, prerequisites::image_dir, publisher::Publisher};
 
 use super::namespaces::reboot;
 use super::postgres::{Database, EXAMPLE};
@@ -37,6 +38,8 @@ services:
 const PARAMETERS: &str = "update.lock-interval=2s etcd.quota-backend-bytes=67108864";
 /// The changelog's step for a relative file, which the last release keeps only in memory.
 const SAVE: &str = "fleetctl cp old-relative:/notes /old/notes && fleetctl up /old";
+/// With this build's client.
+const PUBLISH: &str = "/root/proactl update publish --dry-run /root/1000.0.1";
 const LARGE_KEYS: &str = "fleetctl exec old-writer sh -c 'for key in 1 2 3; do \
     printf %01000000d 0 | etcdctl --endpoints=172.17.42.1:2379 --command-timeout=30s put /large/$RANDOM$key || exit; done'";
 
@@ -80,7 +83,12 @@ fn services_that_rely_on_earlier_defaults_keep_running_and_keep_their_writes() {
     ["/old/notes", "/srv/notes"].iter().for_each(|path| machine.write(path, "seed\n"));
     expect(machine, "fleetctl up /old", 0, &["writes to it are lost"]);
     ["relative", "absolute"].iter().for_each(|service| append(machine, service, "before"));
+    fs::copy(proa_test_support::etcd::proa(), machine.host_path("/root/proactl")).unwrap();
+    Publisher::start(release.path()).make(&image_dir(), "1000.0.1", None);
+    run(&format!("cp -r {}/1000.0.1 {}", release.path().display(), machine.host_path("/root").display()));
+    expect(machine, PUBLISH, 1, &["would discard what these replicas have written", "old-relative"]);
     expect(machine, SAVE, 0, &[]);
+    expect(machine, PUBLISH, 0, &["Publish 1000.0.1"]);
     let before = acknowledged(&database.machines).len();
 
     binaries.iter().for_each(|binary| fs::remove_file(binary).unwrap());
@@ -100,6 +108,8 @@ fn services_that_rely_on_earlier_defaults_keep_running_and_keep_their_writes() {
     }
     machine.wait_for("proactl doctor | grep 'unsafe-default.*reach the store.*old-writer'");
     machine.wait_for("proactl doctor | grep 'unsafe-default.*mounted file.*: old-relative$'");
+
+    expect(machine, PUBLISH, 1, &["old-relative"]);
 
     // Doctor's remedies.
     let safe = COMPOSE.replace("./notes:/notes", "./notes:/notes:rw");
