@@ -66,6 +66,9 @@ check_versions() {
 [ "${PROA_PACKAGES:-current}" = current ] ||
     fail "PROA_PACKAGES=$PROA_PACKAGES selects a package list that may be stale; unset it"
 commit=$(clean_commit)
+keys=${PROA_KEYS:-build/keys}
+[ -f "$keys/keys.json" ] ||
+    fail "$keys has no signing keys; set PROA_KEYS to your keys, or create the first ones with \`make keys\`"
 make --no-print-directory tools
 mkdir -p build
 work=$(mktemp -d "$PWD/build/dist.XXXXXX")

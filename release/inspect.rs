@@ -117,6 +117,10 @@ fn key_set(set: &KeySet) -> String {
     for key in &set.keys {
         let _ = writeln!(text, "  key        {}", name(key.id()));
     }
+    for key in &set.root_keys {
+        let _ = writeln!(text, "  root key   {}", name(key.id()));
+    }
+    let _ = writeln!(text, "  fingerprint {}", set.fingerprint());
     text
 }
 

@@ -25,7 +25,7 @@ const EXAMPLES: &[&str] = &[
     "proa-release keygen keys",
     "proa-release metadata --app ID --version 1.1.0 --slot slot --payload full --key keys/release.pk8 -o release.json",
     "proa-release payload --new slot --rsa-key keys/payload-key.pem -o full",
-    "proa-release renew keys",
+    "proa-release renew --root-key /media/usb/root.pk8 keys",
     "proa-release rotate --trusted keys.json --key old.pk8 --new-key new.pk8 --key-set next.json -o signed.json",
     "proa-release sbom --root build/root --debian DIR --version 1.1.0 -o sbom.spdx.json",
     "proa-release seal --version 1.1.0 slot",
@@ -191,6 +191,15 @@ struct Renew {
     /// the key directory
     #[argh(positional)]
     path: PathBuf,
+    /// the root key (default: root.pk8 in the key directory)
+    #[argh(option, arg_name = "file")]
+    root_key: Option<PathBuf>,
+    /// add or replace the root key; the file is created if it does not exist
+    #[argh(option, arg_name = "file")]
+    new_root_key: Option<PathBuf>,
+    /// also replace the RSA payload key, after which machines of Proa 0.2 can no longer update
+    #[argh(switch)]
+    new_payload_key: bool,
 }
 
 /// Create the successor of a key set that has several keys. Keys of both sets sign it.
@@ -200,7 +209,7 @@ struct Rotate {
     /// key set that the machines trust
     #[argh(option)]
     trusted: PathBuf,
-    /// private key of the trusted set; repeat it to meet the threshold
+    /// root key of the trusted set, and its release keys if it has no root key or Proa 0.2 still runs
     #[argh(option)]
     key: Vec<PathBuf>,
     /// private key of the new set; repeat it for each key, including those that are kept
@@ -276,15 +285,23 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Keygen(arguments) if arguments.release_key_only => {
             keys::generate_release_key(&arguments.path)?;
         }
-        Command::Keygen(arguments) => key_folder::generate(&arguments.path)?,
+        Command::Keygen(Keygen { path, .. }) => {
+            let fingerprint = key_folder::generate(&path)?.fingerprint();
+            println!("created NEW signing keys in {}, with the fingerprint {fingerprint}", path.display());
+            println!("machines installed with other keys refuse the releases that these sign");
+            println!("back up the directory, and keep {} offline", key_folder::ROOT_KEY);
+        }
         Command::Metadata(arguments) => metadata(arguments)?,
         Command::Payload(arguments) => payload(&arguments)?,
-        Command::Renew(arguments) => {
-            let keys = key_folder::renew(&arguments.path)?;
+        Command::Renew(Renew { path, root_key, new_root_key, new_payload_key }) => {
+            let renewal =
+                key_folder::Renewal { root_key, new_root_key, replaces_payload_key: new_payload_key };
+            let keys = key_folder::renew(&path, &renewal)?;
             println!(
                 "created key set {}; new images include it, and machines receive it with the next release",
                 keys.epoch
             );
+            println!("its fingerprint is {}", keys.fingerprint());
         }
         Command::Rotate(arguments) => rotate(&arguments)?,
         Command::Sbom(arguments) => sbom(&arguments)?,

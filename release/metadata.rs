@@ -41,11 +41,6 @@ pub struct Wanted<'a> {
     pub origins: Vec<PathBuf>,
 }
 
-/// The key set of the first epoch: this key alone.
-pub fn first_key_set(key: &Ed25519KeyPair) -> Result<Vec<u8>, Error> {
-    Ok(KeySet { epoch: 1, threshold: 1, keys: vec![release_key(key)?] }.render())
-}
-
 /// Reads a key set: the body that an image has, or one that `rotate` wrote.
 ///
 /// # Errors
@@ -151,7 +146,7 @@ pub fn sign(
     envelope.render().map_err(|refusal| Error::Argument(refusal.to_string()))
 }
 
-/// The set that follows `trusted`, signed with keys of both.
+/// The set that follows `trusted` and has the release keys `new`, signed with those and with `old`.
 ///
 /// # Errors
 /// When a machine that trusts `trusted` would refuse it.
@@ -161,18 +156,31 @@ pub fn rotate(
     new: &[Ed25519KeyPair],
     threshold: usize,
 ) -> Result<(KeySet, String), Error> {
-    let keys: Result<Vec<_>, _> = new.iter().map(release_key).collect();
-    let next = KeySet { epoch: trusted.epoch + 1, threshold, keys: keys? };
-    // A key that stays signs once.
-    let stays = |key: &&Ed25519KeyPair| new.iter().any(|new| public(new) == public(key));
-    let mut envelope = signed(next.render(), new)?;
-    for key in old.iter().filter(|key| !stays(key)) {
-        add_signature(&mut envelope, key)?;
-    }
-    let checked = trusted.advance(std::slice::from_ref(&envelope));
-    checked.map_err(|refusal| Error::Argument(format!("machines would reject the key set: {refusal}")))?;
-    let json = envelope.render().map_err(|refusal| Error::Argument(refusal.to_string()))?;
+    let keys = new.iter().map(release_key).collect::<Result<_, _>>()?;
+    let next = KeySet { epoch: trusted.epoch + 1, threshold, keys, ..trusted.clone() };
+    let json = sign_key_set(trusted, &next, new.iter().chain(old))?;
     Ok((next, json))
+}
+
+/// The link of the chain from `trusted` to `next`.
+///
+/// # Errors
+/// When a machine that trusts `trusted` would refuse it.
+pub fn sign_key_set<'a>(
+    trusted: &KeySet,
+    next: &KeySet,
+    keys: impl IntoIterator<Item = &'a Ed25519KeyPair>,
+) -> Result<String, Error> {
+    let mut envelope = Envelope::new(next.render());
+    for key in keys {
+        // A key that stays signs once.
+        let id = release_key(key)?.id();
+        if envelope.signatures.iter().all(|it| it.key != id) {
+            add_signature(&mut envelope, key)?;
+        }
+    }
+    let checked = trusted.advance(std::slice::from_ref(&envelope)).and_then(|_| envelope.render());
+    checked.map_err(|refusal| Error::Argument(format!("machines would reject the key set: {refusal}")))
 }
 
 /// The signature file of a compressed disk image.
@@ -205,7 +213,7 @@ fn add_signature(envelope: &mut Envelope, key: &Ed25519KeyPair) -> Result<(), Er
     Ok(())
 }
 
-fn release_key(key: &Ed25519KeyPair) -> Result<ReleaseKey, Error> {
+pub(crate) fn release_key(key: &Ed25519KeyPair) -> Result<ReleaseKey, Error> {
     let bytes = public(key).try_into();
     bytes.map(ReleaseKey).map_err(|_| Error::Argument("a public key is not 32 bytes long".to_owned()))
 }

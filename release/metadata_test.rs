@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    key_folder::{KEY_SET, PAYLOAD_KEY, generate, renew},
+    key_folder::{KEY_SET, PAYLOAD_KEY, ROOT_KEY, Renewal, generate, renew},
     keys::{PayloadKey, RELEASE_KEY, generate_release_key, release_key},
     payload::{LEVEL, make},
     seal,
@@ -61,7 +61,10 @@ fn machines_take_what_is_signed_and_follow_new_keys() {
 
     // Two new keys of which both must sign; the old one retires.
     let new = [generate_release_key(&at("b")).expect("made"), generate_release_key(&at("c")).expect("made")];
-    let (next, chain) = rotate(&trusted, std::slice::from_ref(&key), &new, 2).expect("follows");
+    let refused = rotate(&trusted, std::slice::from_ref(&key), &new, 2).expect_err("it is not the root key");
+    assert!(refused.to_string().contains("only the root key may change the keys"), "{refused}");
+    let root = release_key(&at(ROOT_KEY)).expect("just made");
+    let (next, chain) = rotate(&trusted, &[root], &new, 2).expect("follows");
     fs::write(at("chain"), &chain).expect("a file");
     assert_eq!((next.epoch, read_key_set(&at("chain")).expect("a set")), (2, next.clone()));
     let link = || vec![read_envelope(&at("chain")).expect("an envelope")];
@@ -79,7 +82,7 @@ fn a_folder_of_keys_is_renewed_and_first_machines_follow() {
     let first = read_key_set(&at(KEY_SET)).expect("just made");
     let old = release_key(&at(RELEASE_KEY)).expect("just made");
     for epoch in [2, 3] {
-        assert_eq!(renew(dir.path()).expect("one key signs").epoch, epoch);
+        assert_eq!(renew(dir.path(), &Renewal::default()).expect("one key signs").epoch, epoch);
     }
     assert_eq!(read_key_set(&at("keys-first.json")).expect("kept"), first);
     let chain =
@@ -88,6 +91,49 @@ fn a_folder_of_keys_is_renewed_and_first_machines_follow() {
     let new = release_key(&at(RELEASE_KEY)).expect("just made");
     sign(&one, &[new], chain(), &first).expect("the first machines take it");
     assert!(sign(&one, &[old], chain(), &first).is_err(), "the old key is retired");
+}
+
+/// The set that Proa 0.2 trusts after a link: it ignores root keys.
+fn advance_as_0_2(trusted: &KeySet, link: &Envelope) -> KeySet {
+    let next = KeySet::parse(&link.signed).expect("a set");
+    trusted.check(link).and(next.check(link)).expect("the old and the new release key have signed");
+    KeySet { root_keys: Vec::new(), payload_key: None, ..next }
+}
+
+#[test]
+fn an_old_folder_gets_a_root_key_and_then_survives_the_loss_of_the_others() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| dir.path().join(name);
+    let link = |epoch: u64| read_envelope(&at(&format!("keys-{epoch:04}.json"))).expect("kept");
+    let refusal = |renewal: &Renewal| renew(dir.path(), renewal).expect_err("refused").to_string();
+    let first = KeySet { root_keys: Vec::new(), payload_key: None, ..generate(dir.path()).expect("openssl") };
+    fs::write(at(KEY_SET), first.render()).expect("a file");
+    fs::remove_file(at(ROOT_KEY)).expect("a file");
+
+    assert!(renew(dir.path(), &Renewal::default()).expect("as in 0.2").root_keys.is_empty());
+    let offline = Some(at("offline"));
+    renew(dir.path(), &Renewal { new_root_key: offline.clone(), ..Renewal::default() }).expect("added");
+    assert!(refusal(&Renewal::default()).contains("the root key is missing"));
+    let wrong = Renewal { root_key: Some(at(RELEASE_KEY)), ..Renewal::default() };
+    assert!(refusal(&wrong).contains("not the root key"));
+    let with_root = Renewal { root_key: offline, ..Renewal::default() };
+    let fourth = renew(dir.path(), &with_root).expect("the root signs");
+    assert_eq!(
+        (2..=4).fold(first.clone(), |set, epoch| advance_as_0_2(&set, &link(epoch))).keys,
+        fourth.keys
+    );
+
+    [RELEASE_KEY, PAYLOAD_KEY].iter().for_each(|name| fs::remove_file(at(name)).expect("a file"));
+    assert!(refusal(&with_root).contains("--new-payload-key"));
+    let fifth =
+        renew(dir.path(), &Renewal { replaces_payload_key: true, ..with_root }).expect("the root signs");
+    assert_eq!(first.advance(&Vec::from_iter((2..=5).map(link))), Ok(fifth.clone()));
+    let signature =
+        PayloadKey::read(&at(PAYLOAD_KEY)).and_then(|key| key.sign(b"payload")).expect("a new key");
+    let verifies = |set: &KeySet| {
+        set.payload_key().expect("RSA").expect("named").verifies(&Sha256::of(b"payload"), &signature)
+    };
+    assert!(verifies(&fifth) && !verifies(&fourth));
 }
 
 #[test]

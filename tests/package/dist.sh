@@ -96,6 +96,7 @@ set_up_checkout() {
     # shellcheck disable=SC2016 # for the script
     echo 'debian_security=${SECURITY_MIRROR:-$debian_security}' >>buildroot/apt.sh
     printf 'Package: bash\nVersion: 5.2-10\n' >"$work/demo/licenses/bash"
+    install -D /dev/null build/keys/keys.json
     stub setup <<<'touch ~/set-up'
     for name in cargo-cache rocksdb jemalloc debian kernel; do stub $name </dev/null; done
     stub demo-images <<<'echo ~/demo'
@@ -178,6 +179,7 @@ test_refusals() {
     touch new
     refused 'an untracked file' 'dist: the tree has uncommitted changes, such as new; *'
     rm new
+    refused 'missing keys' "dist: $work/none has no signing keys; *" PROA_KEYS="$work/none"
     refused 'an unreachable mirror' "outdated: cannot get Debian's package index: E: *" SECURITY_MIRROR="file:$work/none"
     check 'the current list needs every mirror' 1 'packages: cannot get the current package list: E: *127.0.0.1*' \
         without_security env PROA_PACKAGES=current buildroot/packages.sh

@@ -103,9 +103,10 @@ impl Publisher {
         Self { folder: folder.to_owned(), trusted, chain: Vec::new() }
     }
 
-    /// From now on another key signs.
+    /// From now on other keys sign the metadata and the payloads.
     pub fn renew_key(&mut self) {
-        let epoch = key_folder::renew(&self.folder).unwrap().epoch;
+        let renewal = key_folder::Renewal { replaces_payload_key: true, ..Default::default() };
+        let epoch = key_folder::renew(&self.folder, &renewal).unwrap().epoch;
         self.chain.push(format!("keys-{epoch:04}.json"));
     }
 

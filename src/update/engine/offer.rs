@@ -12,7 +12,7 @@ use proa_update_model::metadata::{self, KeySet, Machine, Refusal};
 use proa_update_model::omaha::{
     AppRequest, CheckAnswer, DOCUMENT_BYTES_MAX, Event, Os, Request, Response, Update, UpdateCheck, bare_id,
 };
-use proa_update_model::payload::Expected;
+use proa_update_model::payload::{Expected, rsa::PublicKey};
 use proa_update_model::rollout::membership::{CHALLENGE_HEADER, Challenge};
 use proa_update_model::version::Version;
 
@@ -38,6 +38,8 @@ pub struct Offer {
     pub urls: Vec<Url>,
     /// What is signed about the payload.
     pub expected: Expected,
+    /// The key that signs the payload, if the key set names one.
+    pub payload_key: Option<PublicKey>,
     /// Whether it is the difference to what runs.
     pub is_difference: bool,
     /// Whether it can unlock an encrypted disk.
@@ -202,11 +204,7 @@ impl Asker<'_> {
             path: self.config.boot_record.clone(),
             wrong: format!("{error}"),
         })?;
-        let image = image_keys(self.config)?;
-        let trusted = match &kept.keys {
-            Some(keys) if keys.epoch >= image.epoch => keys.clone(),
-            Some(_) | None => image,
-        };
+        let trusted = image_keys(self.config)?.or_newer(kept.keys.as_ref());
         let machine = Machine {
             app: &self.config.app_id,
             running: &running,
@@ -223,6 +221,7 @@ impl Asker<'_> {
             ),
             refusal => Error::Refused(refusal),
         })?;
+        let payload_key = accepted.keys.payload_key().map_err(Error::Refused)?;
         if accepted.keys != trusted {
             kept.keys = Some(accepted.keys);
         }
@@ -249,6 +248,7 @@ impl Asker<'_> {
             version,
             urls,
             expected,
+            payload_key,
             is_difference: payload.from.is_some(),
             unlocks_luks2: release.unlocks_luks2,
             cluster_version: release.cluster_version,

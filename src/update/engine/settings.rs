@@ -171,7 +171,7 @@ pub const PROGRAM: Program = Program {
         setting(
             "payload-key",
             "/usr/share/update_engine/update-payload-key.pub.pem",
-            "file with the public key that verifies payloads",
+            "file with the public key that verifies payloads, unless the key set names one",
             checks::absolute,
         ),
         setting(

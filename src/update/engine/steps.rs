@@ -246,10 +246,10 @@ impl Updater {
     }
 
     async fn download(&mut self) -> Result<Event, Error> {
-        let key = read_key(&self.config)?;
         let (slots, running) = self.slots()?;
         let slot = self.passive()?;
         let offer = self.offer.clone().expect("it was offered");
+        let key = offer.payload_key.clone().map_or_else(|| read_key(&self.config), Ok)?;
         let checkpoint = self.kept.transfer.as_ref().and_then(|transfer| transfer.checkpoint.clone());
         self.say(EventType::DOWNLOAD_STARTED, EventResult::SUCCESS, &offer).await;
         let mut keeper =

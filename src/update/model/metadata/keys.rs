@@ -1,7 +1,13 @@
 //! The keys that sign releases, and how one set of them hands over to the next.
+//!
+//! Release keys are in daily use. A set with root keys, which stay offline, is replaced only with the signature
+//! of one of those. A set without any, as Proa 0.2 made them, is replaced by its release keys.
+//!
+//! Proa 0.2 ignores the root keys and the payload key, and drops them from the set that it stores.
 
 use super::{Envelope, KEYS_MAX, Refusal, at_most, bad, parse_signed};
 use crate::hash::{Sha256, hex, unhex};
+use crate::payload::rsa::PublicKey;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -83,6 +89,13 @@ pub struct KeySet {
     pub threshold: usize,
     /// The keys, all different, 1..=[`KEYS_MAX`].
     pub keys: Vec<ReleaseKey>,
+    /// The keys of which any one can sign the next set. They sign nothing else.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub root_keys: Vec<ReleaseKey>,
+    /// The RSA key of payloads, as DER in base64. It takes the place of the one in the image, so that a lost
+    /// key can be replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload_key: Option<String>,
 }
 
 impl KeySet {
@@ -106,7 +119,37 @@ impl KeySet {
                 ids.len()
             )));
         }
+        at_most("root keys", set.root_keys.len(), KEYS_MAX)?;
+        if set.root_keys.iter().any(|root| set.keys.contains(root)) {
+            return Err(bad("key set")("a root key is also a release key".to_owned()));
+        }
+        set.payload_key()?;
         Ok(set)
+    }
+
+    /// The key that signs payloads, if the set names one.
+    ///
+    /// # Errors
+    /// [`Refusal::BadForm`] if it is not an RSA key.
+    pub fn payload_key(&self) -> Result<Option<PublicKey>, Refusal> {
+        let wrong = |error: &dyn fmt::Display| bad("payload key")(error.to_string());
+        let Some(text) = &self.payload_key else { return Ok(None) };
+        let der = STANDARD.decode(text).map_err(|error| wrong(&error))?;
+        PublicKey::from_der(&der).map(Some).map_err(|error| wrong(&error))
+    }
+
+    /// The hash of the whole set, which an operator compares with the publisher's.
+    pub fn fingerprint(&self) -> Sha256 {
+        Sha256::of(&self.render())
+    }
+
+    /// The set to trust, given this one from the image and the one that was last accepted.
+    ///
+    /// A stored set without root keys never replaces one with them: Proa 0.2 has stored it.
+    #[must_use]
+    pub fn or_newer(self, stored: Option<&Self>) -> Self {
+        let keeps_root = |stored: &Self| self.root_keys.is_empty() || !stored.root_keys.is_empty();
+        stored.filter(|it| it.epoch > self.epoch && keeps_root(it)).cloned().unwrap_or(self)
     }
 
     /// The bytes to sign, or to put into an image.
@@ -138,12 +181,33 @@ impl KeySet {
         }
     }
 
+    fn is_signed_by_root(&self, envelope: &Envelope) -> bool {
+        let root = Self { threshold: 1, keys: self.root_keys.clone(), ..self.clone() };
+        root.check(envelope).is_ok()
+    }
+
+    /// Checks that `envelope`, which holds the set `next`, is signed by the keys that may replace this set.
+    fn check_successor(&self, next: &Self, envelope: &Envelope) -> Result<(), Refusal> {
+        if self.root_keys.is_empty() {
+            self.check(envelope)?;
+        } else if !self.is_signed_by_root(envelope) {
+            self.check(envelope)?;
+            return Err(Refusal::NotSignedByRoot { epoch: next.epoch });
+        } else if next.root_keys.is_empty() {
+            return Err(bad("key set")("it has no root key, although its predecessor has one".to_owned()));
+        }
+        if !next.root_keys.is_empty() && !next.is_signed_by_root(envelope) {
+            return Err(bad("key set")("none of its own root keys has signed it".to_owned()));
+        }
+        next.check(envelope)
+    }
+
     /// The set at the end of `chain`, which this one leads to.
     ///
     /// Links of this epoch and earlier ones are passed over: the chain is the same
-    /// for all machines. Each further one must be of the next epoch, signed by
-    /// enough keys of the set before it, and by enough of its own, which shows
-    /// that those keys are there.
+    /// for all machines. Each further one must be of the next epoch, signed by a root
+    /// key of the set before it (without one, by enough of its release keys), and by
+    /// its own keys, which shows that those keys are there.
     ///
     /// # Errors
     /// [`Refusal`] of the first link that does not follow.
@@ -151,14 +215,16 @@ impl KeySet {
         let mut trusted = self.clone();
         for envelope in chain {
             let next = Self::parse(&envelope.signed)?;
-            if next.epoch <= trusted.epoch {
+            // Proa 0.2 has stored this very set without its root keys.
+            let is_restored = !next.root_keys.is_empty()
+                && trusted == Self { root_keys: Vec::new(), payload_key: None, ..next.clone() };
+            if next.epoch <= trusted.epoch && !is_restored {
                 continue;
             }
-            if next.epoch != trusted.epoch + 1 {
+            if next.epoch - trusted.epoch > 1 {
                 return Err(Refusal::KeyGap { epoch: next.epoch, trusted: trusted.epoch });
             }
-            trusted.check(envelope)?;
-            next.check(envelope)?;
+            trusted.check_successor(&next, envelope)?;
             trusted = next;
         }
         Ok(trusted)

@@ -148,6 +148,15 @@ pub enum Refusal {
         /// How many have to be.
         needed: usize,
     },
+    /// Release keys have signed a key set that needs a root key.
+    #[error(
+        "key set {epoch} is signed by the release key, but only the root key may change the keys; if the \
+         publisher did not do that, the release key has been stolen"
+    )]
+    NotSignedByRoot {
+        /// The epoch of the link.
+        epoch: u64,
+    },
     /// The chain does not go on from the trusted key set.
     #[error("key set {epoch} is not the successor of key set {trusted}")]
     KeyGap {
@@ -204,9 +213,10 @@ impl Refusal {
         match self {
             Self::TooLarge { .. } => ErrorCode::MetadataSize,
             Self::BadForm { .. } => ErrorCode::MetadataSignatureForm,
-            Self::WrongKey | Self::NotEnoughSignatures { .. } | Self::KeyGap { .. } => {
-                ErrorCode::MetadataSignature
-            }
+            Self::WrongKey
+            | Self::NotEnoughSignatures { .. }
+            | Self::NotSignedByRoot { .. }
+            | Self::KeyGap { .. } => ErrorCode::MetadataSignature,
             Self::WrongApp { .. } => ErrorCode::ResponseInvalid,
             // Of these the machine is one side; by a wrong clock everything has expired.
             Self::Expired { .. } | Self::Older { .. } | Self::Unwanted { .. } | Self::BelowMinimum { .. } => {

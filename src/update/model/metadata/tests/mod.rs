@@ -17,7 +17,13 @@ fn public(number: u8) -> ReleaseKey {
 }
 
 fn set(epoch: u64, threshold: usize, keys: &[u8]) -> KeySet {
-    KeySet { epoch, threshold, keys: keys.iter().map(|number| public(*number)).collect() }
+    let keys = keys.iter().map(|number| public(*number)).collect();
+    KeySet { epoch, threshold, keys, root_keys: Vec::new(), payload_key: None }
+}
+
+/// A set of one release key and one root key.
+fn rooted(epoch: u64, key: u8, root: u8) -> KeySet {
+    KeySet { root_keys: vec![public(root)], ..set(epoch, 1, &[key]) }
 }
 
 /// `signed` with the signatures of these keys.

@@ -1,6 +1,6 @@
 //! How one key set hands over to the next.
 
-use super::{release, set, sign};
+use super::{release, rooted, set, sign};
 use crate::{
     metadata::{CHAIN_MAX, Envelope, KeySet, Machine, Refusal, verify},
     version::Version,
@@ -59,6 +59,48 @@ fn rotation_by_example() {
 }
 
 #[test]
+fn only_the_root_key_changes_a_set_that_has_one() {
+    let (old, first, second) = (set(1, 1, &[1]), rooted(2, 2, 100), rooted(3, 3, 100));
+    let (to_first, to_second) = (link(&first, &[1, 2, 100]), link(&second, &[3, 100]));
+    let (stripped, thiefs) = (set(2, 1, &[2]), link(&rooted(3, 9, 99), &[2, 9, 99]));
+    #[rustfmt::skip]
+    let cases = [
+        ("an old set gets a root",       &old,      vec![to_first.clone()],                         2,   "Ok(2)"),
+        ("the release key is lost",      &old,      vec![to_first.clone(), to_second.clone()],      3,   "Ok(3)"),
+        ("the root is replaced",         &first,    vec![link(&rooted(3, 2, 101), &[2, 100, 101])], 2,   "Ok(3)"),
+        ("0.2 has dropped the root",     &stripped, vec![to_first.clone(), to_second.clone()],      3,   "Ok(3)"),
+        ("the release key signs a set",  &first,    vec![thiefs.clone()],                           9,   "only the root key may"),
+        ("also after 0.2 has stored it", &stripped, vec![to_first, thiefs],                         9,   "only the root key may"),
+        ("or one of the same epoch",     &first,    vec![link(&rooted(2, 2, 99), &[2, 99])],        99,  "not signed by any"),
+        ("a stranger signs a set",       &first,    vec![link(&rooted(3, 9, 99), &[9, 99])],        9,   "not signed by any"),
+        ("the replaced key signs",       &first,    vec![to_second],                                2,   "not signed by any"),
+        ("the root signs a release",     &first,    vec![],                                         100, "not signed by any"),
+        ("the root is removed",          &first,    vec![link(&set(3, 1, &[3]), &[3, 100])],        3,   "it has no root key"),
+        ("nobody has the new root",      &first,    vec![link(&rooted(3, 3, 101), &[3, 100])],      3,   "none of its own root"),
+        ("one key has both roles",       &first,    vec![link(&rooted(3, 100, 100), &[100])],       100, "also a release key"),
+    ];
+    for (name, start, chain, signer, want) in cases {
+        let got = format!("{:?}", trusted_after(start, chain, &[signer]).map_err(|it| it.to_string()));
+        assert!(got.contains(want), "{name}: {got}");
+    }
+}
+
+#[test]
+fn a_stored_set_counts_only_if_it_is_newer_and_keeps_the_root() {
+    #[rustfmt::skip]
+    let cases = [
+        ("newer",                 rooted(2, 2, 100), rooted(3, 3, 100), true),
+        ("newer, without roots",  set(1, 1, &[1]),   set(2, 1, &[2]),   true),
+        ("older",                 rooted(3, 3, 100), rooted(2, 2, 100), false),
+        ("0.2 stored the same",   rooted(2, 2, 100), set(2, 1, &[2]),   false),
+        ("0.2 believed a thief",  rooted(2, 2, 100), set(3, 1, &[9]),   false),
+    ];
+    for (name, image, stored, is_used) in cases {
+        assert_eq!(&image.clone().or_newer(Some(&stored)), if is_used { &stored } else { &image }, "{name}");
+    }
+}
+
+#[test]
 fn a_release_is_no_key_set() {
     let body = release().render().expect("a release");
     let refusal = trusted_after(&set(1, 1, &[1]), vec![sign(body, &[1])], &[1]).expect_err("refused");
@@ -99,6 +141,7 @@ fn key_sets_that_cannot_be_are_refused() {
         ("a short key",    body("1", "\"AAAA\"")),
         ("17 keys",        String::from_utf8(set(1, 1, &many).render()).expect("JSON")),
         ("another type",   body("1", &one).replace("proa-keys", "proa-release")),
+        ("no RSA key",     body("1", &one).replace("]}", r#"],"payload_key":"AAAA"}"#)),
         ("no JSON",        one.clone()),
         ("huge",           " ".repeat(40_000)),
     ];
