@@ -6,7 +6,7 @@ use crate::{
 };
 use proa_update_model::{
     hash::hex,
-    metadata::{Envelope, KeyId, KeySet, Release},
+    metadata::{Envelope, KeyId, KeySet, Release, feed::Feed},
     payload::{HEADER_BYTES, MAGIC, manifest::Kind, wire},
     verity::{self, BLOCK_BYTES, Superblock},
 };
@@ -79,6 +79,9 @@ fn signed(path: &Path, bytes: &[u8]) -> Result<String, Error> {
     if let Ok(set) = KeySet::parse(bytes) {
         return Ok(key_set(&set));
     }
+    if let Ok(said) = Feed::self_signed(bytes) {
+        return Ok(feed(&said));
+    }
     let envelope = Envelope::parse(bytes).map_err(|refusal| content(path, refusal))?;
     let mut text = match (Release::parse(&envelope.signed), KeySet::parse(&envelope.signed)) {
         (Ok(said), _) => release(&said),
@@ -93,6 +96,20 @@ fn signed(path: &Path, bytes: &[u8]) -> Result<String, Error> {
         text += &key_set(&set);
     }
     Ok(text)
+}
+
+/// The text for a feed.
+pub fn feed(feed: &Feed) -> String {
+    let mut text = format!("feed of {}, until {}\n", date(feed.issued_unix_s), date(feed.expires_unix_s));
+    for it in &feed.releases {
+        let (day, kind) = (date(it.published_unix_s), if it.is_security { ", security" } else { "" });
+        let _ = writeln!(
+            text,
+            "  release    {} on {} for {}, {day}{kind}",
+            it.version, it.channel, it.architecture
+        );
+    }
+    text + &key_set(&feed.keys)
 }
 
 fn release(release: &Release) -> String {

@@ -6,6 +6,7 @@
 pub mod disk;
 mod encode;
 pub mod error;
+pub mod feed;
 pub mod inspect;
 pub mod key_folder;
 pub mod keys;

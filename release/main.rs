@@ -1,5 +1,7 @@
 //! `proa-release`: makes releases, on the machine that publishes them.
 
+mod feed_command;
+
 use argh::{ArgsInfo, FromArgs};
 use proa_base::cli;
 use proa_release::{
@@ -21,6 +23,7 @@ const ANY_VERSION: &str = "0";
 
 const EXAMPLES: &[&str] = &[
     "proa-release disk --boot 1+64 --slot-a 65+192 --slot-b 257+192 --state 449+512 proa.img",
+    "proa-release feed --keys keys --add build/dist --security --fix openssl public",
     "proa-release inspect release.json",
     "proa-release keygen keys",
     "proa-release metadata --app ID --version 1.1.0 --slot slot --payload full --key keys/release.pk8 -o release.json",
@@ -43,6 +46,7 @@ struct Arguments {
 #[argh(subcommand)]
 enum Command {
     Disk(Disk),
+    Feed(feed_command::Feed),
     Inspect(Inspect),
     Keygen(Keygen),
     Metadata(Metadata),
@@ -253,7 +257,7 @@ struct Sbom {
     output: Option<PathBuf>,
 }
 
-/// Describe a slot image, a payload, a release.json or a key set.
+/// Describe a slot image, a payload, a release.json, a feed or a key set.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "inspect")]
 struct Inspect {
@@ -281,6 +285,7 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Disk(Disk { path, boot, slot_a, slot_b, state, bootable }) => {
             disk::write(&path, &disk::Parts { boot, slot_a, slot_b, state, is_bootable: bootable })?;
         }
+        Command::Feed(arguments) => arguments.run()?,
         Command::Inspect(arguments) => print!("{}", inspect::inspect(&arguments.file)?),
         Command::Keygen(arguments) if arguments.release_key_only => {
             keys::generate_release_key(&arguments.path)?;

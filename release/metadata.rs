@@ -199,7 +199,7 @@ pub fn sign_image(
     checked.map_err(|refusal| Error::Argument(format!("the installer would reject the image: {refusal}")))
 }
 
-fn signed(bytes: Vec<u8>, keys: &[Ed25519KeyPair]) -> Result<Envelope, Error> {
+pub(crate) fn signed(bytes: Vec<u8>, keys: &[Ed25519KeyPair]) -> Result<Envelope, Error> {
     let mut envelope = Envelope::new(bytes);
     for key in keys {
         add_signature(&mut envelope, key)?;

@@ -137,6 +137,52 @@ fn an_old_folder_gets_a_root_key_and_then_survives_the_loss_of_the_others() {
 }
 
 #[test]
+fn a_feed_is_renewed_follows_a_rotation_and_holds_only_its_own_releases() {
+    use crate::feed::{Addition, Changes, write};
+    use proa_update_model::metadata::feed::Feed;
+
+    let dir = folder();
+    let (at, out) = (|name: &str| dir.path().join(name), dir.path().join("public"));
+    let first = read_key_set(&at(KEY_SET)).expect("just made");
+    let one = release(wanted(&at("1.1.0"), "1.1.0", vec![at("1.1.0-full")], vec![])).expect("fits");
+    let key = release_key(&at(RELEASE_KEY)).expect("just made");
+    fs::write(at("release.json"), sign(&one, &[key], vec![], &first).expect("trusted")).expect("a file");
+    let renewal = |now_unix_s| Changes { add: None, withdraw: vec![], now_unix_s, lifetime_s: 50 };
+    let addition = || {
+        let (channel, architecture, files) =
+            ("stable".into(), "x86_64".into(), vec![("image".into(), at("1.1.0"))]);
+        let directory = dir.path().into();
+        let add = Addition { directory, channel, architecture, is_security: true, fixes: vec![], files };
+        Changes { add: Some(add), ..renewal(100) }
+    };
+    let refusal = |keys: &Path, changes| write(&out, keys, &changes).expect_err("refused").to_string();
+    let count = || fs::read_dir(&out).expect("a directory").count();
+
+    generate(&at("other")).expect("openssl");
+    assert!(refusal(dir.path(), renewal(100)).contains("no feed to renew"));
+    assert!(refusal(&at("other"), addition()).contains("release.json: not signed with the keys"));
+    let added = write(&out, dir.path(), &addition()).expect("added");
+    assert!(refusal(&at("other"), renewal(100)).contains("feed.json: not signed with the keys"));
+
+    let second = renew(dir.path(), &Renewal::default()).expect("the root signs");
+    fs::remove_file(at(ROOT_KEY)).expect("a file");
+    write(&out, dir.path(), &renewal(90)).expect("renewed, with a clock that went back");
+    let renewed =
+        Feed::authenticate(&fs::read(out.join("feed.json")).expect("a file"), &first).expect("signed");
+    assert_eq!((renewed.sequence, renewed.expires_unix_s, &renewed.keys), (added.sequence + 1, 140, &second));
+    let entry = &renewed.releases[0];
+    let metadata = fs::read(out.join(&entry.metadata.name)).expect("a file");
+    assert_eq!((entry.release(&metadata, &second, 0), entry.published_unix_s, count()), (Ok(one), 100, 4));
+    assert!(out.join(&entry.files["image"].name).exists());
+
+    fs::write(at("1.1.0-full"), "damaged").expect("a file");
+    assert!(refusal(dir.path(), addition()).contains("does not match release.json"));
+    let withdrawal = || Changes { withdraw: vec!["1.1.0".parse().expect("a version")], ..renewal(200) };
+    assert!(write(&out, dir.path(), &withdrawal()).expect("withdrawn").releases.is_empty() && count() == 1);
+    assert!(refusal(dir.path(), withdrawal()).contains("does not list 1.1.0"));
+}
+
+#[test]
 fn files_that_do_not_belong_together_are_refused() {
     let dir = folder();
     let at = |name: &str| dir.path().join(name);

@@ -65,7 +65,15 @@ impl Envelope {
     /// [`Refusal::TooLarge`] and [`Refusal::BadForm`]; nothing of it is believed
     /// yet when there is no error.
     pub fn parse(bytes: &[u8]) -> Result<Self, Refusal> {
-        at_most("envelope size in bytes", bytes.len(), ENVELOPE_BYTES_MAX)?;
+        Self::parse_within(bytes, ENVELOPE_BYTES_MAX)
+    }
+
+    /// [`Self::parse`] with another size limit.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn parse_within(bytes: &[u8], bytes_max: usize) -> Result<Self, Refusal> {
+        at_most("envelope size in bytes", bytes.len(), bytes_max)?;
         let written: Written =
             serde_json::from_slice(bytes).map_err(|error| bad("envelope")(error.to_string()))?;
         at_most("key sets", written.keys.len(), CHAIN_MAX)?;
@@ -93,9 +101,17 @@ impl Envelope {
     /// # Errors
     /// When it is beyond the limits, so nobody would read it.
     pub fn render(&self) -> Result<String, Refusal> {
+        self.render_within(ENVELOPE_BYTES_MAX)
+    }
+
+    /// [`Self::render`] with another size limit.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn render_within(&self, bytes_max: usize) -> Result<String, Refusal> {
         let json =
             serde_json::to_string(&self.written()).map_err(|error| bad("envelope")(error.to_string()))?;
-        match Self::parse(json.as_bytes()) {
+        match Self::parse_within(json.as_bytes(), bytes_max) {
             Ok(_) => Ok(json),
             Err(refusal) => Err(refusal),
         }

@@ -22,6 +22,7 @@
 //! The Update Framework, version 1.0, sections 4.3 and 5.3.
 
 mod envelope;
+pub mod feed;
 mod image;
 mod keys;
 mod release;

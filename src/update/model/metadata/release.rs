@@ -141,13 +141,13 @@ impl Release {
 }
 
 /// Names become parts of URLs and of paths.
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte);
     (1..=NAME_CHARACTERS_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(good)
 }
 
 /// A version as JSON text.
-mod text {
+pub(crate) mod text {
     use crate::version::Version;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 

@@ -1,5 +1,6 @@
 //! Releases and key sets, signed by keys that are made of one byte.
 
+mod feed;
 mod releases;
 mod rotation;
 
