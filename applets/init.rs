@@ -11,7 +11,7 @@ use std::process::ExitCode;
 pub const APPLET: Applet = Applet { name: "init", link: "/init", main, usage };
 
 /// Whose words of the kernel command line are ours.
-pub const KNOWN: [&Program; 10] = [
+pub const KNOWN: [&Program; 11] = [
     &proa_base::machine::MACHINE,
     &proa_admin_daemon::settings::PROGRAM,
     &proa_docker_model::registries::PROGRAM,
@@ -20,6 +20,7 @@ pub const KNOWN: [&Program; 10] = [
     &proa_network_daemon::config::PROGRAM,
     &proa_network_daemon::firewall::settings::PROGRAM,
     &proa_provision_agent::settings::PROGRAM,
+    &proa_update_engine::feed::PROGRAM,
     &proa_update_engine::settings::PROGRAM,
     &proa_update_server::config::PROGRAM,
 ];

@@ -16,7 +16,7 @@
 # set; they are made when there are none. PROA_INTEL_MICROCODE=1 adds Intel's CPU
 # microcode. PROA_PACKAGES is the packages.list of an earlier image whose packages
 # are wanted again; else they are those of today. PROA_DOWNLOAD_LEVEL is zstd's level
-# for proa.img.zst (default 12).
+# for proa.img.zst (default 12). PROA_FEED is the URL of the feed that new clusters follow.
 #
 # Everything is made from plain files: no loop device, no mount, no root.
 set -euo pipefail
@@ -37,6 +37,8 @@ trap 'rm -rf "$work"' EXIT
 
 version=${PROA_VERSION:-$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)}
 download_level=${PROA_DOWNLOAD_LEVEL:-12}
+[[ ${PROA_FEED:-} =~ ^(https?://[][A-Za-z0-9.:-]+(/[A-Za-z0-9._~%+/-]*)?)?$ ]] ||
+    { echo "image: PROA_FEED=$PROA_FEED: expected https://HOST/PATH, without credentials or a query" >&2; exit 1; }
 
 # Sizes in MiB.
 esp_start=1 esp_size=256
@@ -156,7 +158,7 @@ cmdline+=" $(<"$kernel/parameters")"
 key=$({
     basename "$kernel"
     cat "$binary" "$keys/keys.json" "$keys/update-payload-key.pub.pem" "$release_tool"
-    echo "$version $download_level"
+    echo "$version $download_level ${PROA_FEED:-}"
     cat "$PROA_PACKAGES"
     find LICENSE buildroot/{image,rootfs,slot}.sh buildroot/{cmdline,files}.txt buildroot/{overlay,units} \
         -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum

@@ -179,4 +179,5 @@ cp -r "$kernel" "$tree/usr/lib/x86_64-linux-gnu/kernel"
 ln -s x86_64-linux-gnu/kernel/modules "$tree/usr/lib/modules"
 install -Dm 644 "$keys/keys.json" "$tree/usr/share/proa/keys.json"
 install -Dm 644 "$keys/update-payload-key.pub.pem" "$tree/usr/share/update_engine/update-payload-key.pub.pem"
+[ -z "${PROA_FEED:-}" ] || echo "$PROA_FEED" >"$tree/usr/share/proa/feed"
 set_modes

@@ -88,7 +88,7 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
     registry::serve(&listener, &place::demo_images())?;
     let mirror = (HOST, listener.local_addr()?.port()).into();
     let words = format!(
-        "{NAME_SERVER} network.floating-ip={FLOATING_IP} {}",
+        "{NAME_SERVER} feed.initial-url=image network.floating-ip={FLOATING_IP} {}",
         registry::with_mirror(&wanted.append, mirror)
     );
     let size = wanted.machines;

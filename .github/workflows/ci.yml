@@ -84,6 +84,7 @@ jobs:
       options: --privileged --init
     env:
       PROA_KEYS: /tmp/keys
+      PROA_FEED: ${{ vars.PROA_FEED }}
       DEBFULLNAME: ${{ vars.DEBFULLNAME }}
       DEBEMAIL: ${{ vars.DEBEMAIL }}
     steps:

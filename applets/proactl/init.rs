@@ -25,6 +25,9 @@ pub struct Init {
     /// a Tang server that unlocks the disks instead of the TPM, as URL or URL#THUMBPRINT; implies --encrypt
     #[argh(option, arg_name = "url")]
     tang: Vec<String>,
+    /// do not follow the update feed of the image; images of Proa 0.2 need this
+    #[argh(switch)]
+    no_follow: bool,
     /// a kernel parameter for all machines
     #[argh(option, arg_name = "key=value")]
     set: Vec<String>,
@@ -45,7 +48,17 @@ pub struct Init {
 impl Init {
     pub fn run(self, target: &Target) -> Result {
         target.reject_selection()?;
-        let Self { size, encrypt, tang, set: mut parameters, ssh_key, image: images, directory, name } = self;
+        let Self {
+            size,
+            encrypt,
+            tang,
+            no_follow,
+            set: mut parameters,
+            ssh_key,
+            image: images,
+            directory,
+            name,
+        } = self;
         if !(1..=32).contains(&name.len()) || !name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
         {
             return Err(format!(
@@ -62,7 +75,7 @@ impl Init {
             parameters.push(if tang.is_empty() { "proa.encrypt=true" } else { "proa.encrypt=tang" }.into());
         }
         parameters.extend((!tang.is_empty()).then(|| format!("proa.tang={}", tang.join(","))));
-        let is_default = size.is_none() && parameters.is_empty() && ssh_key.is_empty();
+        let is_default = !no_follow && size.is_none() && parameters.is_empty() && ssh_key.is_empty();
         let directory = directory.unwrap_or_else(|| name.clone().into());
         // User data from before this default, or from which it was removed, stays as it is.
         let allows_default = std::fs::read_to_string(directory.join("user-data"))
@@ -94,6 +107,13 @@ impl Init {
             (None, _) => {
                 parameters.insert(0, format!("etcd.discovery=lan://{name}?size={}", size.unwrap_or(3)))
             }
+        }
+        if !no_follow
+            && !parameters
+                .iter()
+                .any(|it| it.starts_with("feed.initial-url=") || it.starts_with("update.server="))
+        {
+            parameters.push(init::FOLLOW_IMAGE.into());
         }
         let ssh_keys = ssh_key.iter().map(|path| public_keys(path)).collect::<Result<Vec<_>>>()?.concat();
         let endpoints = target.endpoints()?.unwrap_or_default();

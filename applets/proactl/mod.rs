@@ -137,6 +137,7 @@ fn usage() -> Usage {
             "proactl config unset --all update.group",
             "proactl config confirm -m 4f1d7c02",
             "proactl config revert -m 4f1d7c02",
+            "proactl update follow https://updates.example.com/proa/",
             "proactl update publish build/releases/0.2.1",
             "proactl update status",
             "proactl update show -m 4f1d7c02",

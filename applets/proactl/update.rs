@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::updates;
 use proa_admin_model::{publish, routes};
-use proa_machine_api::{PORT, Result, SOCKET, status::reachable, task::Task};
-use proa_machine_client::{observe, say};
+use proa_machine_api::{PORT, Result, SOCKET, feed, status::reachable, task::Task};
+use proa_machine_client::{Consent, observe, say};
 use proa_transport::tls::Pass;
 use proa_update_model::omaha::PROA_APP;
 
@@ -26,12 +26,31 @@ pub struct Update {
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum UpdateCommand {
+    Follow(Follow),
     Publish(Publish),
     Status(Status),
     Show(Show),
     Now(Now),
     Rollback(Rollback),
     Retry(Retry),
+}
+
+/// Install the releases of a feed automatically, or stop that.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "follow")]
+struct Follow {
+    /// the fingerprint that the feed's keys must have; --yes needs it for another publisher's keys
+    #[argh(option)]
+    fingerprint: Option<String>,
+    /// print the plan and change nothing
+    #[argh(switch)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[argh(switch, short = 'y')]
+    yes: bool,
+    /// the feed's URL, "image" for that of the image's publisher, or "off"
+    #[argh(positional)]
+    url: String,
 }
 
 /// Upload a signed release to the cluster, roll it out and show the progress.
@@ -98,6 +117,7 @@ impl Update {
             updates::switch(&cluster, &machines, &task).await
         };
         match self.command {
+            UpdateCommand::Follow(follow) => follow.run(target).await,
             UpdateCommand::Publish(publish) => publish.run(target).await,
             UpdateCommand::Status(Status {}) => status(target).await,
             UpdateCommand::Show(Show {}) => {
@@ -141,6 +161,52 @@ async fn status(target: &Target) -> Result {
         ));
     }
     Ok(())
+}
+
+impl Follow {
+    async fn run(self, target: &Target) -> Result {
+        target.reject_selection()?;
+        let (cluster, consent) = (target.cluster().await?, consent(self.dry_run, self.yes));
+        let explain = |error: proa_machine_api::Error| match error.code {
+            proa_machine_api::Code::UnknownRoute => {
+                "following a feed needs Proa 0.3; update the machines first".into()
+            }
+            _ => error,
+        };
+        if self.url == "off" {
+            let plan = ["Follow no feed. Security fixes then need proactl update publish. A rollout in progress continues.".into()];
+            if consent.approves(&cluster.context, &plan)? {
+                let request = feed::Follow { url: None, fingerprint: String::new() };
+                cluster.any().call(routes::FOLLOW_FEED, "", &request).await.map_err(explain)?;
+                say("The cluster follows no feed.");
+            }
+            return Ok(());
+        }
+        let probe = cluster.any().call(routes::PROBE_FEED, "", &self.url).await.map_err(explain)?;
+        let (reports, actual) = (observe::all(&cluster).await?, &probe.fingerprint);
+        match &self.fingerprint {
+            Some(given) if !given.eq_ignore_ascii_case(actual) => {
+                return Err(format!("the feed's keys have the fingerprint {actual}, not {given}").into());
+            }
+            None if probe.is_adoption && consent == Consent::Given => {
+                let remedy = "compare it with the published one, and pass it with --fingerprint";
+                return Err(format!(
+                    "the feed has another publisher's keys, with the fingerprint {actual}; {remedy}"
+                )
+                .into());
+            }
+            Some(_) | None => {}
+        }
+        if !consent.approves(&cluster.context, &publish::follow_plan(&probe, &reports))? {
+            return Ok(());
+        }
+        // First, because the check that the request starts considers only the machines with this server.
+        updates::configure(&cluster, &updates::unconfigured(&reports)).await?;
+        let request = feed::Follow { url: Some(probe.url.clone()), fingerprint: probe.fingerprint };
+        cluster.any().call(routes::FOLLOW_FEED, "", &request).await.map_err(explain)?;
+        say(format!("The cluster follows {}. See proactl update status.", probe.url));
+        Ok(())
+    }
 }
 
 impl Publish {

@@ -46,6 +46,7 @@ const PROTECTED_PATHS: [&str; 18] = [
 /// The units that read the parameters or files with each prefix. Other parameters and files in `/etc` need a reboot.
 const READERS: &[(&str, &[&str])] = &[
     ("etcd.", &["etcd", "proad"]),
+    ("feed.", &["locksmithd", "proad", "update-engine"]),
     ("firewall.", &["netd-firewall"]),
     ("fleet.", &["fleetd", "netd", "proad"]),
     ("network.", &["netd"]),

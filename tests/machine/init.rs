@@ -27,6 +27,11 @@ fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
     }
     operator.run("test ! -e prod; proactl init prod --ssh-key id.pub; echo 'timezone: UTC' >>prod/user-data; cp -r prod old");
     operator.expect("proactl config validate --json prod/user-data", r#"a: \"b\" #c"#);
+    operator.run("grep feed.initial-url=image prod/user-data; proactl init own --no-follow --size 5; proactl init own --size 5");
+    assert!(
+        !operator.run("cat own/user-data").contains("feed"),
+        "an existing cluster does not start to follow"
+    );
     operator.expect_error("proactl init prod --size 5", "user-data exists and differs");
     operator.expect_error("proactl init prod --directory other", "the context prod exists");
     operator.run(

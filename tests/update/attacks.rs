@@ -111,6 +111,26 @@ fn a_key_that_was_replaced_signs_nothing_any_more() {
 }
 
 #[test]
+fn adopted_keys_replace_those_of_the_image() {
+    let field = field();
+    let other = Publisher::new(&field.machine.folder.join("other"));
+    let keys = proa_release::metadata::read_key_set(&other.folder.join("keys.json")).unwrap();
+    let adopted = proa_update_model::follow::AdoptedKeys { adoption: keys.fingerprint(), keys };
+    let path = field.machine.folder.join("state").join(proa_update_engine::offer::ADOPTED_KEYS_FILE);
+    proa_base::file::replace(&path, &serde_json::to_vec(&adopted).unwrap()).unwrap();
+    let bus = Bus::start(&field.machine.folder);
+    let update = |release: Release| {
+        let server = Server::honest(release);
+        let mut engine = field.machine.start(&server, &[&bus.flag(), "--poll-interval=24h"]);
+        bus.wait_for_name(&mut engine);
+        client(&bus, &["-update"]).2
+    };
+    assert!(update(field.good.clone()).contains("not signed by any trusted key"));
+    assert_eq!(update(other.release(&system(MIB, 3), None, &Wish::default())), "");
+    assert!(field.machine.is_updated());
+}
+
+#[test]
 fn payloads_that_are_not_the_signed_one_are_refused() {
     let field = field();
     let head = 40;

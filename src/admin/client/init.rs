@@ -15,6 +15,9 @@ use crate::contexts;
 use crate::identity::{self, KeyFile};
 use crate::image_format::{Format, check_complete};
 
+/// The parameter with which a new cluster follows the feed of its image, if that has one.
+pub const FOLLOW_IMAGE: &str = "feed.initial-url=image";
+
 /// The contents of a new cluster's directory.
 pub struct Init {
     /// The name of the cluster and its context.
@@ -50,10 +53,13 @@ impl Init {
             )
             .into());
         }
-        let generated = self.user_data(&key.key).into_bytes();
+        let generated = self.user_data(&key.key);
+        // Proa 0.2 generated the same without the feed, and its clusters must not start to follow one.
+        let earlier = generated.replace(&format!("    - \"{FOLLOW_IMAGE}\"\n"), "").into_bytes();
+        let generated = generated.into_bytes();
         let data = match fs::read(&data_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => generated,
-            Ok(old) if !key_path.exists() || !self.is_default && old != generated => {
+            Ok(old) if !key_path.exists() || !self.is_default && old != generated && old != earlier => {
                 return Err(
                     format!("{} exists and differs; edit it, or move it away", data_path.display()).into()
                 );

@@ -53,6 +53,14 @@ pub async fn prepare(cluster: &Cluster, machines: &[Machine]) -> Result {
         }
     };
     observe::gather(replicas(&all).into_iter().map(replicate).collect()).await;
+    configure(cluster, machines).await
+}
+
+/// Points `machines` at the cluster's own server.
+///
+/// # Errors
+/// A machine rejects the setting.
+pub async fn configure(cluster: &Cluster, machines: &[Machine]) -> Result {
     let change = Change { set: vec![format!("update.server={}", update_server())], ..Change::default() };
     let rollout = Rollout { change, timeout_s: DEFAULT_TIMEOUT_S, shutdown: Shutdown::Graceful };
     if machines.is_empty() { Ok(()) } else { rollout.run(cluster, machines, Consent::Given).await }

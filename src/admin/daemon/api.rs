@@ -15,8 +15,8 @@ use proa_transport::delegation::{self, Principal};
 
 use crate::daemon::Daemon;
 use crate::{
-    alerts, checks, config, effective, encryption, exec, inventory, keys, metrics, recovery, retire, status,
-    updates, view, worker,
+    alerts, checks, config, effective, encryption, exec, feed, inventory, keys, metrics, recovery, retire,
+    status, updates, view, worker,
 };
 
 pub async fn respond(daemon: Arc<Daemon>, request: Request<Incoming>) -> Response<Body> {
@@ -135,7 +135,12 @@ async fn handle(
         READMIT(()) => retire::readmit(daemon, object).await?,
         DATA_DISKS(()) => retire::data_disks().await?,
         WIPE(()) => retire::wipe(daemon, object).await?,
-        VERIFY_RELEASE(envelope) => updates::verify(daemon, &envelope).about("the machines would refuse this release")?,
+        VERIFY_RELEASE(envelope) => updates::verify(daemon, &envelope).await?,
+        PROBE_FEED(url) => Box::pin(feed::probe(daemon, &url)).await?,
+        FOLLOW_FEED(request) => {
+            *object = request.url.as_ref().map_or("off".into(), |url| redact(&format!("{url} {}", request.fingerprint)));
+            Box::pin(feed::follow(daemon, &request)).await?
+        },
         SYNC_PACKAGES(()) => updates::sync_now(daemon).await?,
         FLEET(request) => forward(daemon, &daemon.fleet_socket(), user, request.map(wire::relay)).await.about("fleetd")?,
         UPDATES(request) => updates::serve_user(daemon, user, request).await?,

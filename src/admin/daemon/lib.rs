@@ -18,6 +18,7 @@ mod effective;
 mod encryption;
 mod exec;
 mod exposure;
+mod feed;
 mod inventory;
 mod journal;
 mod keys;

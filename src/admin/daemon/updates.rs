@@ -11,13 +11,13 @@ use http::{HeaderMap, Method, Request, Response, header};
 use hyper::body::Incoming;
 use proa_machine_api::{About, Code, Error, Result};
 use proa_machine_client::wire::{self, Body};
-use proa_machine_host::system::machine_id;
+use proa_machine_host::system::{machine_id, probe};
 use proa_transport::delegation::Principal;
 use proa_update_model::metadata::{self, Envelope, KeySet, Machine, Release};
 use proa_update_server::{Embedded, config::Config};
 use tokio::sync::{Mutex, OnceCell};
 
-use crate::{daemon::Daemon, inventory};
+use crate::{daemon::Daemon, feed, inventory};
 
 const DIRECTORY: &str = "/var/lib/proa/packages";
 const SYNC_INTERVAL: Duration = Duration::from_secs(60);
@@ -42,9 +42,12 @@ pub fn stored() -> Vec<std::fs::DirEntry> {
 }
 
 /// Checks a release's signature and expiry before it is published. Each updater checks them again.
-pub fn verify(daemon: &Daemon, envelope: &str) -> Result {
-    let path = daemon.update_setting("keys-file");
-    let trusted = KeySet::parse(&std::fs::read(path).about(path)?)?;
+pub async fn verify(daemon: &Daemon, envelope: &str) -> Result {
+    let trusted = feed::trusted_keys(daemon).await?;
+    verify_with(daemon, envelope, &trusted).about("the machines would refuse this release")
+}
+
+fn verify_with(daemon: &Daemon, envelope: &str, trusted: &KeySet) -> Result {
     let Release { version, unlocks_luks2, .. } =
         Release::parse(&Envelope::parse(envelope.as_bytes())?.signed)?;
     if !unlocks_luks2 && proa_boot::encryption::is_encrypted() {
@@ -53,7 +56,7 @@ pub fn verify(daemon: &Daemon, envelope: &str) -> Result {
     let (app, now_unix_s) = (daemon.update_setting("app-id"), proa_machine_client::now_unix_ms() / 1000);
     // The machines may run any version, so their own rules about versions do not apply here.
     let machine = Machine { app, running: &"999999999".parse()?, now_unix_s, wanted: Some(&version) };
-    Ok(metadata::verify(envelope.as_bytes(), &trusted, &machine).map(drop)?)
+    Ok(metadata::verify(envelope.as_bytes(), trusted, &machine).map(drop)?)
 }
 
 fn peer<B>(request: &Request<B>) -> Result<SocketAddr> {
@@ -77,6 +80,12 @@ pub async fn serve_local(daemon: &Daemon, request: Request<Incoming>) -> Result<
 /// Any local program can reach this, so only the package's name and the range are relayed with the machine's identity.
 pub async fn serve_updater(daemon: &Daemon, request: Request<Incoming>) -> Result<Response<Body>> {
     let server = server(daemon).await?;
+    // Before an offer, so that the updater checks it with the right keys.
+    if request.method() == Method::POST
+        && let Err(error) = probe(feed::share_keys(daemon)).await
+    {
+        return Err(Error::new(Code::Unavailable, format!("cannot update the trusted keys: {error}")));
+    }
     let name = request.uri().path().strip_prefix("/packages/").map(str::to_owned);
     let Some(name) = name.filter(|name| {
         request.method() == Method::GET && !name.contains('/') && server.digest(name).is_none()
@@ -99,7 +108,8 @@ fn sources(daemon: &Daemon) -> Vec<String> {
     sources
 }
 
-async fn fetch(daemon: &Daemon, name: &str, headers: HeaderMap) -> Result<Response<Incoming>> {
+/// Requests a package from the other machines.
+pub async fn fetch(daemon: &Daemon, name: &str, headers: HeaderMap) -> Result<Response<Incoming>> {
     for source in sources(daemon) {
         let mut request = Request::get(format!("/packages/{name}")).body(wire::full(""))?;
         *request.headers_mut() = headers.clone();
@@ -151,15 +161,17 @@ async fn sync(daemon: &Daemon) -> Result {
         if server.digest(&package.name).as_ref() != Some(&package.sha256)
             && let Ok(response) = fetch(daemon, &package.name, HeaderMap::new()).await
         {
-            if proa_base::disk::usage(DIRECTORY.as_ref())?.available_bytes < 2 * package.size_bytes {
-                return Err(format!(
-                    "not enough free space for {}; remove old releases with omahactl",
-                    package.name
-                )
-                .into());
-            }
-            server.store(&package, response.into_body()).await.about(&package.name)?;
+            check_space(&package.name, package.size_bytes)?;
+            let (name, body) = (&package.name, response.into_body());
+            server.receive(name, &package.sha256, package.size_bytes, body).await.about(name)?;
         }
     }
     Ok(())
+}
+
+pub fn check_space(name: &str, size_bytes: u64) -> Result {
+    match proa_base::disk::usage(DIRECTORY.as_ref())?.available_bytes < 2 * size_bytes {
+        true => Err(format!("not enough free space for {name}; remove old releases with omahactl").into()),
+        false => Ok(()),
+    }
 }

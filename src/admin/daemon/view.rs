@@ -1,6 +1,6 @@
 //! Reads the cluster's state from the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use proa_machine_host::system::probe;
 use proa_update_engine::{locksmith::Store, locksmith::config::Config};
 use tokio::sync::OnceCell;
 
-use crate::{daemon::Daemon, updates};
+use crate::{daemon::Daemon, feed, updates};
 
 /// The longest wait for a change. Locks and rollouts are not watched, so they are this fresh.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,17 +35,30 @@ pub async fn read(daemon: &Daemon, query: Option<String>) -> Result<View> {
         view.store_quotas = serde_json::from_slice(&report.value).unwrap_or_default();
     }
     // The updater has its own store settings, and may have none.
-    let (locks, rollouts) = tokio::join!(probe(add_locks(daemon, &mut view)), probe(rollouts(daemon)));
+    let (locks, rollouts, feed) = tokio::join!(
+        probe(add_locks(daemon, &mut view)),
+        probe(rollouts(daemon)),
+        probe(feed::status(daemon))
+    );
+    view.feed = feed.ok();
     if let Err(error) = locks.and(rollouts.map(|rollouts| view.rollouts = rollouts)) {
         tracing::debug!("cannot read the state of OS updates: {error}");
     }
     Ok(view)
 }
 
-async fn add_locks(daemon: &Daemon, view: &mut View) -> Result {
+async fn lock_store() -> Result<&'static Store> {
     static STORE: OnceCell<Store> = OnceCell::const_new();
-    let store =
-        STORE.get_or_try_init(|| async { Result::Ok(Store::new(&Config::load(&[])?.endpoints)?) }).await?;
+    STORE.get_or_try_init(|| async { Ok(Store::new(&Config::load(&[])?.endpoints)?) }).await
+}
+
+/// The reason for each version that machines refuse to boot.
+pub async fn blocked_versions() -> Result<BTreeMap<String, String>> {
+    Ok(lock_store().await?.records().await?.suspects.into_iter().map(|it| (it.version, it.reason)).collect())
+}
+
+async fn add_locks(daemon: &Daemon, view: &mut View) -> Result {
+    let store = lock_store().await?;
     let groups: BTreeSet<String> =
         daemon.inventory().iter().map(|machine| machine.lock_group.clone()).collect();
     let records = store.records().await?;

@@ -1,5 +1,6 @@
 //! Which machines a published OS release reaches.
 
+use proa_machine_api::feed::Probe;
 use proa_machine_api::status::{Report, Status, reachable};
 use proa_machine_api::view::Rollout;
 
@@ -14,9 +15,8 @@ pub fn follows(status: &Status, channel: &str, rollouts: &[Rollout]) -> bool {
 
 /// The plan that the operator confirms before `version` is published on `channel`.
 pub fn plan(version: &str, channel: &str, rollouts: &[Rollout], reports: &[Report]) -> Vec<String> {
-    let (own, foreign): (Vec<_>, Vec<_>) = reachable(reports)
-        .partition(|(_, status)| status.update.server.is_empty() || status.update.server == update_server());
-    let followers: Vec<_> = own.iter().filter(|(_, status)| follows(status, channel, rollouts)).collect();
+    let own = reachable(reports).filter(|(_, status)| !has_other_server(status));
+    let followers: Vec<_> = own.filter(|(_, status)| follows(status, channel, rollouts)).collect();
     let effect = if followers.is_empty() {
         "No reachable machine is known to follow it; see omahactl group list."
     } else if followers.iter().all(|(_, status)| status.version == version) {
@@ -24,7 +24,42 @@ pub fn plan(version: &str, channel: &str, rollouts: &[Rollout], reports: &[Repor
     } else {
         "Its machines update and reboot in turn."
     };
-    let mut plan = vec![format!("Publish {version} on the channel {channel}. {effect}")];
+    [vec![format!("Publish {version} on the channel {channel}. {effect}")], server_changes(reports)].concat()
+}
+
+/// The plan that the operator confirms before the cluster follows a feed.
+pub fn follow_plan(feed: &Probe, reports: &[Report]) -> Vec<String> {
+    let newest =
+        Vec::from_iter(feed.channels.iter().map(|(channel, version)| format!("{version} on {channel}")));
+    let newest = if newest.is_empty() { "no release".into() } else { newest.join(", ") };
+    let mut plan = vec![
+        format!("Follow {}, which has {newest}.", feed.url),
+        "The machines install its releases and reboot in turn, without further commands.".into(),
+        format!("Key fingerprint: {}", feed.fingerprint),
+        match feed.is_adoption {
+            true => {
+                "These are ANOTHER PUBLISHER'S keys. They replace the current ones, and give that publisher \
+                     root access to all machines. Compare the fingerprint with the one that it has published."
+                    .into()
+            }
+            false => "The cluster already trusts these keys.".into(),
+        },
+    ];
+    plan.extend(
+        (reports.len() < 3).then(|| "With fewer than three machines, each reboot is an outage.".into()),
+    );
+    [plan, server_changes(reports)].concat()
+}
+
+/// Whether a machine is set to another update server than the cluster's own, or to none on purpose.
+pub fn has_other_server(status: &Status) -> bool {
+    !status.update.server.is_empty() && status.update.server != update_server()
+}
+
+fn server_changes(reports: &[Report]) -> Vec<String> {
+    let (foreign, own): (Vec<_>, Vec<_>) =
+        reachable(reports).partition(|(_, status)| has_other_server(status));
+    let mut plan = Vec::new();
     match own.iter().filter(|(_, status)| status.update.server.is_empty()).count() {
         0 => {}
         1 => plan.push("Make the cluster the update server of 1 machine that has none.".into()),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 pub use proa_backup_model::routes::*;
+use proa_machine_api::feed::{Follow, Probe};
 use proa_machine_api::route::{Definition, Json, Stream};
 use proa_machine_api::status::Checks;
 
@@ -39,6 +40,8 @@ proa_machine_api::routes! {
     DATA_DISKS     "GET"    "/v1/data-disks"      Operator "list data disks"        ()                      => Json<Vec<DataMount>>,
     WIPE           "POST"   "/v1/wipe/"           Operator "wipe machine"           ()                      => Json<()>,
     VERIFY_RELEASE "POST"   "/v1/releases/verify" Operator "verify release"         Json<String>            => Json<()>,
+    PROBE_FEED     "POST"   "/v1/feed/probe"      Operator "probe update feed"      Json<String>            => Json<Probe>,
+    FOLLOW_FEED    "POST"   "/v1/feed"            Operator "follow update feed"     Json<Follow>            => Json<()>,
     SYNC_PACKAGES  "POST"   "/v1/packages/sync"   Operator "replicate packages"     ()                      => Json<()>,
 }
 

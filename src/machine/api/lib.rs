@@ -4,6 +4,7 @@
 
 pub mod context;
 mod error;
+pub mod feed;
 pub mod inventory;
 pub mod liveness;
 pub mod recovery;

@@ -36,6 +36,8 @@ pub struct View {
     pub blocked_versions: BTreeMap<String, String>,
     /// The OS rollout of each update group.
     pub rollouts: Vec<Rollout>,
+    /// The state of the update feed; `None` if it is unknown.
+    pub feed: Option<crate::feed::FeedStatus>,
     /// The stacks that are near their quota in the store.
     pub store_quotas: BTreeMap<String, StoreQuota>,
 }

@@ -36,8 +36,8 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 /// A URL of what is spoken here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
-    text: String,
-    target: Target,
+    pub(crate) text: String,
+    pub(crate) target: Target,
 }
 
 impl Url {
@@ -91,7 +91,7 @@ pub enum HttpError {
     },
     /// The server sends elsewhere. What it names is not asked: who may say where
     /// updates come from is the machine's settings and the update server alone.
-    #[error("{url} redirects to {to:?} ({status}), but redirects are not followed")]
+    #[error("{url} redirects to {:?} ({status}), but redirects are not followed", &to[..to.floor_char_boundary(200)])]
     Redirect {
         /// Where.
         url: String,
@@ -192,7 +192,7 @@ impl Http {
     }
 
     /// Sends one request; the answer with its body still to come.
-    async fn send(
+    pub(crate) async fn send(
         &mut self,
         url: &Url,
         request: Request<Full<Bytes>>,
@@ -212,7 +212,7 @@ impl Http {
         let status = answer.status();
         if status.is_redirection() {
             let to = answer.headers().get(header::LOCATION);
-            let to = to.map(|to| String::from_utf8_lossy(to.as_bytes()).chars().take(200).collect());
+            let to = to.map(|to| String::from_utf8_lossy(to.as_bytes()).into_owned());
             let (url, to) = (url.to_string(), to.unwrap_or_default());
             return Err(HttpError::Redirect { url, status: status.as_u16(), to });
         }
@@ -310,7 +310,7 @@ fn unexpected(url: &Url, answer: &Response<Incoming>, want: String) -> HttpError
     HttpError::Unexpected { url: url.to_string(), got: format!("{} of {length}", content_type(answer)), want }
 }
 
-fn request(method: Method, url: &Url) -> http::request::Builder {
+pub(crate) fn request(method: Method, url: &Url) -> http::request::Builder {
     Request::builder()
         .method(method)
         .uri(&url.target.path)
@@ -333,7 +333,12 @@ pub struct Download {
 }
 
 impl Download {
-    fn new(url: &Url, body: Incoming, most: u64, stall_after: Duration) -> Result<Self, HttpError> {
+    pub(crate) fn new(
+        url: &Url,
+        body: Incoming,
+        most: u64,
+        stall_after: Duration,
+    ) -> Result<Self, HttpError> {
         let url = url.to_string();
         // An announced length that is too large is refused before a byte is read.
         if body.size_hint().exact().is_some_and(|announced| announced > most) {

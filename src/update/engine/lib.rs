@@ -15,6 +15,7 @@ pub mod daemon;
 pub mod download;
 mod encryption;
 pub mod error;
+pub mod feed;
 pub mod http;
 pub mod install;
 pub mod locksmith;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use proa_transport::tls::{Pass, request_signature};
 use proa_update_model::boot_record::BootRecord;
 use proa_update_model::error_code::ErrorCode;
+use proa_update_model::follow::AdoptedKeys;
 use proa_update_model::hash::Sha256;
 use proa_update_model::kept::Kept;
 use proa_update_model::metadata::{self, KeySet, Machine, Refusal};
@@ -20,6 +21,8 @@ use crate::error::{Error, file};
 use crate::http::{Http, Url};
 use crate::{settings::Config, state};
 
+/// The file in the state directory in which proad passes on the [`AdoptedKeys`].
+pub const ADOPTED_KEYS_FILE: &str = "adopted-keys.json";
 /// Requests of one exchange: one for a challenge, a signed one, and one more if that was stale.
 const REQUESTS_MAX: usize = 3;
 /// Most URLs of one payload that are tried.
@@ -204,7 +207,11 @@ impl Asker<'_> {
             path: self.config.boot_record.clone(),
             wrong: format!("{error}"),
         })?;
-        let trusted = image_keys(self.config)?.or_newer(kept.keys.as_ref());
+        let adopted = adopted_keys(self.config)?;
+        let trusted = match &adopted {
+            Some(adopted) => adopted.or_newer(kept.adopted.as_ref()),
+            None => image_keys(self.config)?.or_newer(kept.keys.as_ref()),
+        };
         let machine = Machine {
             app: &self.config.app_id,
             running: &running,
@@ -222,8 +229,10 @@ impl Asker<'_> {
             refusal => Error::Refused(refusal),
         })?;
         let payload_key = accepted.keys.payload_key().map_err(Error::Refused)?;
-        if accepted.keys != trusted {
-            kept.keys = Some(accepted.keys);
+        match adopted {
+            _ if accepted.keys == trusted => {}
+            Some(adopted) => kept.adopted = Some(AdoptedKeys { keys: accepted.keys, ..adopted }),
+            None => kept.keys = Some(accepted.keys),
         }
         let release = accepted.release;
         let package = update.packages.first().expect("an update has a package");
@@ -268,6 +277,14 @@ impl Asker<'_> {
 /// Whether this is a time that the clock of this machine has not reached yet.
 fn is_of_a_clock_ahead(unix_s: u64) -> bool {
     UNIX_EPOCH + Duration::from_secs(unix_s) > SystemTime::now()
+}
+
+/// The keys of another publisher, if the cluster has adopted one.
+fn adopted_keys(config: &Config) -> Result<Option<AdoptedKeys>, Error> {
+    let path = config.state_folder.join(ADOPTED_KEYS_FILE);
+    let bytes = state::read(&path, KEYS_BYTES_MAX).map_err(file("read", &path))?;
+    let parsed = bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose();
+    parsed.map_err(|error| Error::Content { path, wrong: error.to_string() })
 }
 
 /// The key set in the image.

@@ -452,6 +452,9 @@ pub fn settle(
     let mut refused = Vec::new();
     let mut known = conf_pairs(&CONF_FILES.map(PathBuf::from), &mut refused);
     // The last of two pairs counts.
+    if crate::feed::initial_url().is_some() {
+        known.insert(0, ("server".to_owned(), proa_update_model::follow::update_server()));
+    }
     known.extend(pairs.into_iter().filter(|(name, value)| is_right(name, value, name, &mut refused)));
     // No /proc (a chroot): then there is no kernel command line to read.
     let line = fs::read_to_string("/proc/cmdline").unwrap_or_default();

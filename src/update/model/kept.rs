@@ -32,6 +32,8 @@ pub struct Kept {
     pub aleph_version: String,
     /// The newest key set that was accepted; `None` while it is that of the image.
     pub keys: Option<KeySet>,
+    /// The same for the keys of an adopted publisher.
+    pub adopted: Option<crate::follow::AdoptedKeys>,
     /// What is being written to the passive slot.
     pub transfer: Option<Transfer>,
     /// What the passive slot was made bootable with.

@@ -12,6 +12,7 @@ pub mod boot_record;
 pub mod engine;
 pub mod error_code;
 pub mod failure;
+pub mod follow;
 pub mod gpt;
 pub mod guid;
 pub mod hash;

@@ -18,7 +18,7 @@ use crate::{Failed, api::Api, config::Config, omaha::Omaha, packages::Packages, 
 /// An update server that offers every package as its own.
 #[derive(Clone)]
 pub struct Embedded {
-    api: Api,
+    pub(crate) api: Api,
     omaha: Omaha,
 }
 
@@ -82,10 +82,22 @@ impl Embedded {
     ///
     /// # Errors
     /// It does not match, or cannot be written.
-    pub async fn store(&self, package: &Package, mut body: Incoming) -> Result<(), String> {
-        let stored =
-            self.api.packages.take(&package.name, &package.sha256, package.size_bytes, &mut body).await;
-        stored.map(drop).map_err(|refused| refused.text)
+    pub async fn receive<B>(
+        &self,
+        name: &str,
+        sha256: &str,
+        size_bytes: u64,
+        mut body: B,
+    ) -> Result<(), String>
+    where
+        B: hyper::body::Body<Data = bytes::Bytes> + Unpin,
+    {
+        self.api
+            .packages
+            .take(name, sha256, size_bytes, &mut body)
+            .await
+            .map(drop)
+            .map_err(|refused| refused.text)
     }
 
     /// Deletes a local package.

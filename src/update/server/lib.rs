@@ -17,6 +17,7 @@ pub mod config;
 mod embedded;
 mod error;
 mod http;
+mod imports;
 mod members;
 mod omaha;
 mod packages;
@@ -28,6 +29,8 @@ mod store;
 mod watchdog;
 
 pub use embedded::Embedded;
+pub use error::Refused;
+pub use imports::Overview;
 pub use packages::{Digests, digests_of_file};
 pub use release::{NewPackage, NewRelease, Package};
 pub use serve::{Failed, run};

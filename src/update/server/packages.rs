@@ -115,6 +115,16 @@ impl Packages {
         !matches!(digests, Ok(Ok(digests)) if digests.sha256 == sha256)
     }
 
+    /// Reads a payload for its digests.
+    pub async fn digests(&self, name: &str) -> Result<Digests, Refused> {
+        let path = self.path(name).unwrap_or_default();
+        let digests = tokio::task::spawn_blocking(move || digests_of_file(&path)).await;
+        digests
+            .map_err(io::Error::other)
+            .flatten()
+            .map_err(|error| Refused::absent(format!("{name}: {error}")))
+    }
+
     /// Whether a payload is here, by name and size.
     pub fn has(&self, name: &str, size_bytes: u64) -> bool {
         let Some(path) = self.path(name) else { return false };
@@ -215,7 +225,7 @@ impl Packages {
         name: &str,
         sha256: &str,
         size_bytes: u64,
-        body: &mut Incoming,
+        body: &mut (impl hyper::body::Body<Data = Bytes> + Unpin),
     ) -> Result<Digests, Refused> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let bad_name =
@@ -273,14 +283,17 @@ pub async fn read_to_end(body: &mut Incoming) {
     }
 }
 
-async fn receive(part: &Path, size_bytes: u64, body: &mut Incoming) -> Result<Digests, Refused> {
+async fn receive(
+    part: &Path,
+    size_bytes: u64,
+    body: &mut (impl hyper::body::Body<Data = Bytes> + Unpin),
+) -> Result<Digests, Refused> {
     let mut file = tokio::fs::File::create(part).await.map_err(cannot_write)?;
     let mut digesting = Digesting::new();
     let late = || Refused::new(StatusCode::REQUEST_TIMEOUT, "the package upload was interrupted");
     loop {
         let frame = tokio::time::timeout(UPLOAD_IDLE, body.frame()).await.map_err(|_| late())?;
-        let Some(frame) = frame else { break };
-        let frame = frame.map_err(|_| late())?;
+        let Some(frame) = frame.transpose().map_err(|_| late())? else { break };
         let Some(bytes) = frame.data_ref() else { continue };
         digesting.update(bytes);
         if digesting.size_bytes > size_bytes {

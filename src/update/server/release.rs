@@ -59,6 +59,9 @@ pub struct Stored {
     pub packages: Vec<Package>,
     /// The signed metadata; nothing for clients that know none.
     pub envelope: String,
+    /// Whether it is from the feed. It then has only the payloads that were needed, and is removed once it is old.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_imported: bool,
 }
 
 /// A payload in the store.
@@ -87,8 +90,48 @@ impl Stored {
         if new.envelope.is_empty() {
             Self::bare(app, new, now_unix_s)
         } else {
-            Self::signed(app, new, now_unix_s)
+            Self::signed(app, new, now_unix_s, |_| true)
         }
+    }
+
+    /// The record of a release from the feed, with only the payloads in `new`.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn imported(app: &str, new: NewRelease, now_unix_s: u64) -> Result<Self, Refused> {
+        let names = Vec::from_iter(new.packages.keys().cloned());
+        Ok(Self { is_imported: true, ..Self::signed(app, new, now_unix_s, |name| names.contains(name))? })
+    }
+
+    /// This release with the metadata and the further payloads of an import.
+    ///
+    /// # Errors
+    /// 409 when it is not the same release.
+    pub fn extended(mut self, new: Self) -> Result<Self, Refused> {
+        let listed = Envelope::parse(new.envelope.as_bytes()).and_then(|it| Release::parse(&it.signed));
+        let listed = listed.map_err(|error| Refused::bad(error.to_string()))?;
+        if !self
+            .packages
+            .iter()
+            .all(|own| listed.payload(&own.name).is_some_and(|it| it.sha256.to_string() == own.sha256))
+        {
+            return Err(self.conflict());
+        }
+        for package in new.packages {
+            if self.packages.iter().all(|it| it.name != package.name) {
+                self.packages.push(package);
+                self.added_unix_s = new.added_unix_s;
+            }
+        }
+        self.packages.sort_by_key(|package| !package.from.is_empty());
+        Ok(Self { envelope: new.envelope, expires_unix_s: new.expires_unix_s, ..self })
+    }
+
+    fn conflict(&self) -> Refused {
+        Refused::conflict(format!(
+            "version {} already exists with different payloads; remove it first, or publish under a new version",
+            self.version
+        ))
     }
 
     /// A whole payload for clients that know nothing of our metadata, as CoreOS's.
@@ -110,6 +153,7 @@ impl Stored {
             added_unix_s: now_unix_s,
             packages: vec![Package::new(name, told.size_bytes, sha256.to_string(), told)?],
             envelope: String::new(),
+            is_imported: false,
         })
     }
 
@@ -117,7 +161,12 @@ impl Stored {
     ///
     /// The signatures are not checked: machines do that, with keys that this
     /// server does not have to have.
-    fn signed(app: &str, new: NewRelease, now_unix_s: u64) -> Result<Self, Refused> {
+    fn signed(
+        app: &str,
+        new: NewRelease,
+        now_unix_s: u64,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> Result<Self, Refused> {
         let bad = |error: &dyn std::fmt::Display| Refused::bad(format!("release metadata: {error}"));
         let envelope = Envelope::parse(new.envelope.as_bytes()).map_err(|error| bad(&error))?;
         let release = Release::parse(&envelope.signed).map_err(|error| bad(&error))?;
@@ -130,7 +179,12 @@ impl Stored {
             let package = Package::new(&payload.name, payload.size_bytes, payload.sha256.to_string(), &told);
             package.map(|package| Package { from, ..package })
         };
-        let mut packages: Vec<Package> = release.payloads.iter().map(package).collect::<Result<_, _>>()?;
+        let mut packages: Vec<Package> = release
+            .payloads
+            .iter()
+            .filter(|it| is_wanted(&it.name))
+            .map(package)
+            .collect::<Result<_, _>>()?;
         packages.sort_by_key(|package| !package.from.is_empty());
         Ok(Self {
             version: release.version.to_string(),
@@ -139,6 +193,7 @@ impl Stored {
             added_unix_s: now_unix_s,
             packages,
             envelope: new.envelope,
+            is_imported: false,
         })
     }
 
@@ -155,14 +210,12 @@ impl Stored {
         let content = |release: &Self| -> Vec<(String, String)> {
             release.packages.iter().map(|package| (package.name.clone(), package.sha256.clone())).collect()
         };
-        if content(&self) != content(old) {
-            return Err(Refused::conflict(format!(
-                "version {} already exists with different payloads; remove it first, or publish \
-                 under a new version",
-                self.version
-            )));
+        let (all, known) = (content(&self), content(old));
+        if all != known && !(old.is_imported && known.iter().all(|it| all.contains(it))) {
+            return Err(self.conflict());
         }
-        for (package, before) in self.packages.iter_mut().zip(&old.packages) {
+        for package in &mut self.packages {
+            let Some(before) = old.packages.iter().find(|it| it.name == package.name) else { continue };
             let known = before.codebases.iter().filter(|url| !package.codebases.contains(url));
             let known: Vec<String> = known.cloned().collect();
             package.codebases.extend(known);
@@ -253,6 +306,7 @@ mod tests {
             added_unix_s: 1,
             packages: vec![package("full", ""), package("d1", "1.0"), package("d2", "1.1")],
             envelope: "{}".into(),
+            is_imported: false,
         }
     }
 
@@ -287,6 +341,10 @@ mod tests {
         let merged = again.clone().merged(&old).unwrap();
         assert_eq!(merged.packages[0].codebases, ["http://b/", "http://a/"]);
         assert_eq!(merged.added_unix_s, 1);
+        let mut partial = Stored { packages: vec![package("d2", "1.1")], ..stored() };
+        assert!(again.clone().merged(&partial).is_err());
+        partial.is_imported = true;
+        assert_eq!(again.clone().merged(&partial).unwrap().packages.len(), 3);
         old.packages[1].sha256 = "11".repeat(32);
         assert_eq!(again.merged(&old).unwrap_err().status, http::StatusCode::CONFLICT);
     }

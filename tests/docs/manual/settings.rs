@@ -14,7 +14,7 @@ pub const PAGE: &str = "docs/settings.md";
 pub const MARK: &str = "<!-- The rest of this page is generated from the code. -->\n";
 
 /// Whose words of the kernel command line are ours, each with a heading.
-const PROGRAMS: [(&str, &Program); 10] = [
+const PROGRAMS: [(&str, &Program); 11] = [
     ("The machine", &MACHINE),
     ("Provisioning", &proa_provision_agent::settings::PROGRAM),
     ("The machine API: proad", &proa_admin_daemon::settings::PROGRAM),
@@ -24,11 +24,12 @@ const PROGRAMS: [(&str, &Program); 10] = [
     ("The service network: netd", &proa_network_daemon::config::PROGRAM),
     ("The firewall", &proa_network_daemon::firewall::settings::PROGRAM),
     ("Updates and reboots: update_engine and locksmithd", &proa_update_engine::settings::PROGRAM),
+    ("The update feed", &proa_update_engine::feed::PROGRAM),
     ("The update server: omahad", &proa_update_server::config::PROGRAM),
 ];
 
 /// Endings of files and names of hosts that look like keys: `etcd.service`, `docker.io`.
-const NO_KEYS: &[&str] = &["conf", "io", "service", "sock", "socket", "target"];
+const NO_KEYS: &[&str] = &["conf", "io", "json", "service", "sock", "socket", "target"];
 
 /// What is wrong with the settings in a text: a key that nobody knows, or a bad value. A value with
 /// capital letters or dots in a row stands for one: `NAME`, `lan://...`.

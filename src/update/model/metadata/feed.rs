@@ -252,9 +252,7 @@ impl Entry {
         let files = self.files.iter().flat_map(|(role, file)| [role, &file.name]);
         let mut names = [&self.channel, &self.architecture, &self.metadata.name].into_iter().chain(files);
         if let Some(name) = names.find(|name| !is_name(name)) {
-            return Err(bad("feed")(format!(
-                "the name {name:.64?} may contain only letters, digits and ._+-"
-            )));
+            return Err(bad("feed")(format!("the name {name:?} may contain only letters, digits and ._+-")));
         }
         at_most("fixes", self.fixes.len(), FIXES_MAX)?;
         let is_line =

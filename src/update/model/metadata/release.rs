@@ -147,7 +147,7 @@ pub(super) fn is_name(name: &str) -> bool {
 }
 
 /// A version as JSON text.
-pub(crate) mod text {
+pub(super) mod text {
     use crate::version::Version;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 

@@ -13,7 +13,7 @@ const READER: Reader = Reader {
     server_unix_s: None,
 };
 
-fn entry(version: &str) -> Entry {
+pub fn entry(version: &str) -> Entry {
     Entry {
         channel: "stable".into(),
         architecture: "x86_64".into(),
@@ -31,12 +31,12 @@ fn trusted() -> KeySet {
     rooted(1, 1, 100)
 }
 
-fn feed() -> Feed {
+pub fn feed() -> Feed {
     let (issued_unix_s, expires_unix_s, releases) = (100 * DAY, 114 * DAY, vec![entry("0.2.0")]);
     Feed { app: "{app}".into(), sequence: 7, issued_unix_s, expires_unix_s, keys: trusted(), releases }
 }
 
-fn signed(feed: &Feed, key: u8, keys: Vec<Envelope>) -> Vec<u8> {
+pub fn signed(feed: &Feed, key: u8, keys: Vec<Envelope>) -> Vec<u8> {
     let envelope = Envelope { keys, ..sign(serde_json::to_vec(feed).expect("JSON"), &[key]) };
     envelope.render_within(BYTES_MAX).expect("small").into_bytes()
 }

@@ -1,6 +1,7 @@
 //! Releases and key sets, signed by keys that are made of one byte.
 
 mod feed;
+mod follow;
 mod releases;
 mod rotation;
 
