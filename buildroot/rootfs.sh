@@ -179,5 +179,7 @@ cp -r "$kernel" "$tree/usr/lib/x86_64-linux-gnu/kernel"
 ln -s x86_64-linux-gnu/kernel/modules "$tree/usr/lib/modules"
 install -Dm 644 "$keys/keys.json" "$tree/usr/share/proa/keys.json"
 install -Dm 644 "$keys/update-payload-key.pub.pem" "$tree/usr/share/update_engine/update-payload-key.pub.pem"
+# The release's age. Debian dates a package's files by its changelog, so this depends only on the package list.
+find "$debian/usr" -type f -printf '%Ts\n' | sort -n | tail -n 1 >"$tree/usr/share/proa/packages-date"
 [ -z "${PROA_FEED:-}" ] || echo "$PROA_FEED" >"$tree/usr/share/proa/feed"
 set_modes

@@ -41,6 +41,7 @@ while read -r file priority; do
 done >"$order" <<ENDFILE
 usr/lib/x86_64-linux-gnu/kernel -100
 usr/share/proa/keys.json -200
+usr/share/proa/packages-date -200
 usr/lib/os-release -200
 usr/bin/proa -300
 ENDFILE

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use argh::{ArgsInfo, FromArgs};
 use proa_admin_client::updates;
 use proa_admin_model::{publish, routes};
-use proa_machine_api::{PORT, Result, SOCKET, feed, status::reachable, task::Task};
+use proa_base::utc::now_unix_s;
+use proa_machine_api::{PORT, Result, SOCKET, age, feed, status::reachable, task::Task};
 use proa_machine_client::{Consent, observe, say};
 use proa_transport::tls::Pass;
 use proa_update_model::omaha::PROA_APP;
@@ -77,7 +78,7 @@ struct Publish {
     release: PathBuf,
 }
 
-/// Show the rollouts, and each machine's version and progress.
+/// Show each machine's version, age and progress, the rollouts, and the releases that wait in the feed.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "status")]
 struct Status {}
@@ -142,24 +143,25 @@ async fn status(target: &Target) -> Result {
             it.machine.name.clone(),
             status.version.clone(),
             status.update.group.clone(),
+            status.update.packages_unix_s.map_or("unknown".into(), |it| age(now_unix_s().saturating_sub(it))),
             updates::describe(status),
         ],
-        None => [it.machine.name.clone(), String::new(), String::new(), "unreachable".into()],
+        None => [it.machine.name.clone(), String::new(), String::new(), String::new(), "unreachable".into()],
     });
-    table(["NAME", "VERSION", "GROUP", "STATE"], rows);
-    for it in cluster.view().await?.rollouts {
+    table(["NAME", "VERSION", "GROUP", "AGE", "STATE"], rows);
+    let view = cluster.view().await?;
+    for it in view.rollouts {
         let group = reachable(&reports).filter(|(_, status)| status.update.group == it.group);
         let done = group.clone().filter(|(_, status)| status.version == it.version).count();
         let state =
             it.halt.map(|reason| format!("; halted: {reason}")).or(it.is_paused.then(|| "; paused".into()));
-        say(format!(
-            "Group {}: {done} of {} machines run {}{}",
-            it.group,
-            group.count(),
-            it.version,
-            state.unwrap_or_default()
-        ));
+        let progress = match it.version.as_str() {
+            "" => "its channel has no release".into(),
+            version => format!("{done} of {} machines run {version}", group.count()),
+        };
+        say(format!("Group {}: {progress}{}", it.group, state.unwrap_or_default()));
     }
+    publish::describe_feed(view.feed.as_ref(), now_unix_s()).iter().for_each(say);
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use super::{KERNEL, LICENSES, PROA, debian::Package, entries};
 use crate::error::{Error, content, file};
 
 /// Files that the build generates, with the components that they are made from.
-const GENERATED: [(&str, &str); 10] = [
+const GENERATED: [(&str, &str); 11] = [
     ("etc/ssl/certs/ca-certificates.crt", "ca-certificates"),
     ("usr/bin/proa", PROA),
     ("usr/lib/os-release", PROA),
@@ -21,6 +21,7 @@ const GENERATED: [(&str, &str); 10] = [
     ("usr/lib/x86_64-linux-gnu/kernel/GenuineIntel.cpio", "intel-microcode"),
     ("usr/share/proa/feed", PROA),
     ("usr/share/proa/keys.json", PROA),
+    ("usr/share/proa/packages-date", PROA),
     ("usr/share/update_engine/update-payload-key.pub.pem", PROA),
 ];
 

@@ -37,6 +37,7 @@ pub const TYPED_ELSEWHERE: &[(&str, &str, &str, &str)] = &[
     ("docs/recovery.md", "store recover", "tests/machine/operations/recovery.rs", "store recover"),
     ("docs/updates.md", "update publish", "tests/machine/rollout/encrypted.rs", "update publish"),
     ("docs/publishing.md", "proa-release feed", "tests/machine/feed/mod.rs", "\"proa-release feed\""),
+    ("docs/update-feed.md", "update follow", "tests/machine/feed/mod.rs", "\"update follow\""),
     ("docs/builds.md", "fleetctl image list", "tests/machine/delivery/builds.rs", "fleetctl image list"),
     ("docs/builds.md", "fleetctl image load", "tests/machine/delivery/builds.rs", "fleetctl image load"),
     ("docs/everyday.md", "fleetctl ps", "tests/machine/delivery/verbs.rs", "docs/everyday.md"),

@@ -18,6 +18,7 @@ mod demo;
 mod docker_compat;
 mod encryption;
 mod exec;
+mod feed;
 mod image_cleanup;
 mod image_files;
 mod ingress;

@@ -99,6 +99,24 @@ impl Operator {
         }
     }
 
+    /// Waits until doctor finds nothing in a cluster that deliberately follows no feed. If the image's packages
+    /// are really old, as those of a stale mirror, it must find exactly that.
+    #[track_caller]
+    pub fn wait_for_no_findings(&self) {
+        self.wait_for("proactl update follow off --yes", &["The cluster follows no feed."]);
+        let date =
+            fs::read_to_string(crate::prerequisites::image_dir().join("root/usr/share/proa/packages-date"));
+        let date = date.ok().and_then(|it| it.trim().parse().ok()).map(Duration::from_secs);
+        let age = date.and_then(|it| (std::time::UNIX_EPOCH + it).elapsed().ok());
+        match age > Some(Duration::from_secs(45 * 86_400)) {
+            true => self.wait_for(
+                "echo found $(proactl doctor | grep -o '^[a-z]* [[][a-z-]*]').",
+                &["found warning [old-release]."],
+            ),
+            false => self.wait_for("proactl doctor && echo status 0", &["No problems found.\nstatus 0"]),
+        };
+    }
+
     /// Waits until `proactl status` lists `count` healthy machines.
     #[track_caller]
     pub fn wait_until_healthy(&self, count: usize) {

@@ -21,6 +21,7 @@ use proa_update_engine::client::Updater;
 use crate::{config, daemon::Daemon};
 
 const BOOT_FILE: &str = "/run/proa/boot-name";
+const PACKAGES_DATE_FILE: &str = "/usr/share/proa/packages-date";
 
 /// Creates the value of [`Status::boot`]. Unlike the kernel's boot ID, it also changes with a restart of userspace.
 pub fn name_boot() -> Result {
@@ -196,6 +197,7 @@ pub async fn update(daemon: &Daemon) -> Update {
         error: redact(&error),
         server: redact(server),
         group: daemon.update_setting("group").to_owned(),
+        packages_unix_s: read(PACKAGES_DATE_FILE).trim().parse().ok(),
         reboots: strategy != "off"
             && daemon.update_setting("reboot-window-start").is_empty()
             && (!strategy.is_empty() || !matches!(server, "" | "disabled")),

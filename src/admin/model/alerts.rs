@@ -27,6 +27,8 @@ const BUSY_HOLD_S: u64 = 150;
 const RETRY_HOLD_S: u64 = 900;
 /// The same for a failed deletion of expired backups. It is retried after an hour, and endangers no data.
 const PRUNE_HOLD_S: u64 = 7200;
+/// The same for the update feed and the age of the OS. A short outage of the feed only delays a release.
+const UPDATE_HOLD_S: u64 = 7200;
 /// The same for a failed run, which has already ended.
 const RUN_HOLD_S: u64 = 5;
 /// The time for which a problem must be absent.
@@ -180,6 +182,11 @@ fn hold_s(kind: &str) -> u64 {
         | "slow-disk"
         | "wrong-mtu" => PROBE_HOLD_S,
         "failed-backup-check" | "missing-certificate" | "stale-backup" => RETRY_HOLD_S,
+        "expired-update-feed"
+        | "failed-update-feed"
+        | "no-update-feed"
+        | "old-release"
+        | "overdue-security-update" => UPDATE_HOLD_S,
         "failed-backup-prune" => PRUNE_HOLD_S,
         "failed-backup" | "failed-job" => RUN_HOLD_S,
         _ => HOLD_S,

@@ -1,6 +1,7 @@
 //! Which machines a published OS release reaches.
 
-use proa_machine_api::feed::Probe;
+use proa_machine_api::age;
+use proa_machine_api::feed::{FeedStatus, Probe};
 use proa_machine_api::status::{Report, Status, reachable};
 use proa_machine_api::view::Rollout;
 
@@ -49,6 +50,30 @@ pub fn follow_plan(feed: &Probe, reports: &[Report]) -> Vec<String> {
         (reports.len() < 3).then(|| "With fewer than three machines, each reboot is an outage.".into()),
     );
     [plan, server_changes(reports)].concat()
+}
+
+/// The feed's lines in `proactl update status`.
+pub fn describe_feed(feed: Option<&FeedStatus>, now_unix_s: u64) -> Vec<String> {
+    let (feed, url) = match feed {
+        None => return vec!["Feed: unknown".into()],
+        Some(FeedStatus { is_off: true, .. }) => return vec!["Feed: off".into()],
+        Some(FeedStatus { url: None, .. }) => return vec!["Feed: none; see proactl update follow".into()],
+        Some(feed @ FeedStatus { url: Some(url), .. }) => (feed, url),
+    };
+    let since = |unix_s: u64| age(now_unix_s.saturating_sub(unix_s));
+    let mut lines = vec![format!("Feed: {url}")];
+    lines.extend((!feed.fingerprint.is_empty()).then(|| format!("Key fingerprint: {}", feed.fingerprint)));
+    lines.push(match (feed.checked_unix_s.map(since), &feed.error) {
+        (None, _) => "Last check: none has finished yet".into(),
+        (Some(since), None) => format!("Last check: ok, {since} ago"),
+        (Some(since), Some(error)) => format!("Last check: failed, {since} ago: {error}"),
+    });
+    for it in &feed.releases {
+        let (kind, since) = (if it.is_security { ", security" } else { "" }, since(it.published_unix_s));
+        lines.push(format!("Release {} on {}{kind}, {since} old: {}", it.version, it.channel, it.state));
+        lines.extend((!it.fixes.is_empty()).then(|| format!("  Fixes: {}", it.fixes.join(", "))));
+    }
+    lines
 }
 
 /// Whether a machine is set to another update server than the cluster's own, or to none on purpose.

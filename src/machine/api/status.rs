@@ -152,6 +152,8 @@ pub struct Update {
     pub group: String,
     /// Whether the machine reboots into an update automatically and at any time.
     pub reboots: bool,
+    /// The date of the newest Debian package in the running release; `None` before Proa 0.3.
+    pub packages_unix_s: Option<u64>,
 }
 
 /// The [`Update::state`] of a machine that boots another release next.

@@ -62,7 +62,7 @@ const BROKEN_LINK: Fault = (
 );
 
 pub fn reports_nothing(operator: &Operator) {
-    operator.wait_for("proactl doctor && echo status 0", &["No problems found.\nstatus 0"]);
+    operator.wait_for_no_findings();
 }
 
 /// Injects all faults at once.
@@ -75,6 +75,7 @@ pub fn finds(operator: &Operator, faults: &[Fault]) {
 }
 
 pub fn finds_common_faults(operator: &Operator) {
+    operator.wait_for("proactl doctor", &["[no-update-feed]"]);
     reports_nothing(operator);
     finds(operator, &ON_ANY_MACHINE);
     finds(operator, &[STUCK_LOCK, FIRST_MEMBER_DOWN, BROKEN_LINK]);

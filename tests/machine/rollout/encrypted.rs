@@ -116,5 +116,5 @@ fn halt_on_a_bad_release(operator: &Operator) {
     // The reboot lock halts the rollout first. The updater reports once its server has started.
     operator.wait_for("omahactl failed list", &[BAD]);
     operator.run(&format!("omahactl group pause stable; proactl update retry {BAD}"));
-    operator.wait_for("proactl doctor && echo status 0", &["No problems found.\nstatus 0"]);
+    operator.wait_for_no_findings();
 }

@@ -200,7 +200,7 @@ fn updates(view: &View, now_unix_s: u64, findings: &mut Findings) {
         if let Some(reason) = &rollout.halt {
             let cause = format!("the OS rollout of group {} has halted: {reason}", rollout.group);
             let remedy = format!(
-                "publish a fixed release and run omahactl group clear {}, or run proactl update retry VERSION",
+                "wait for the feed's next release, publish a fixed one and run omahactl group clear {}, or run proactl update retry VERSION",
                 rollout.group
             );
             findings.warning("halted-rollout", cause, remedy);

@@ -6,6 +6,7 @@ mod encryption;
 mod firewall;
 mod machines;
 mod store;
+mod updates;
 
 use std::collections::BTreeMap;
 
@@ -87,7 +88,9 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
     if let Some(view) = &observation.view {
         cluster::check(view, observation.now_unix_s, &mut findings);
         cluster::blocked_updates(view, &observation.machines, &mut findings);
+        updates::feed(view, &observation.machines, observation.now_unix_s, &mut findings);
     }
+    updates::release_age(&observation.machines, observation.now_unix_s, &mut findings);
     cluster::images(observation, &mut findings);
     if let Some(overview) = &observation.backups {
         backups::check(overview, &mut findings);

@@ -158,3 +158,49 @@ fn a_backup_is_a_finding_once_it_has_failed_or_is_overdue() {
     check("", with(true, |it| (it.saved_unix_s, it.since_unix_s) = (None, NOW - 600)));
     check("overdue-backup", with(true, |it| (it.saved_unix_s, it.since_unix_s) = (None, NOW - 2 * DAY)));
 }
+
+#[test]
+fn a_cluster_that_gets_no_fixes_is_reported() {
+    use proa_machine_api::feed::{FeedRelease, FeedStatus};
+
+    let with = |server: &'static str, feed: FeedStatus| {
+        move |it: &mut Observation, view: &mut View| {
+            for status in it.machines.iter_mut().flat_map(|it| &mut it.status) {
+                (status.version, status.update.group) = ("1.9".into(), "stable".into());
+                status.update.server = server.replace("own", &crate::update_server());
+            }
+            view.feed = Some(feed);
+        }
+    };
+    let on =
+        || FeedStatus { url: Some("url".into()), expires_unix_s: Some(NOW + 1), ..FeedStatus::default() };
+    let waiting = |channel: &str, version: &str, is_security, age_s| {
+        let (channel, version) = (channel.into(), version.into());
+        let release = FeedRelease {
+            channel,
+            version,
+            is_security,
+            published_unix_s: NOW - age_s,
+            ..Default::default()
+        };
+        FeedStatus { releases: vec![release], ..on() }
+    };
+    check("no-update-feed", with("", FeedStatus::default()));
+    check("no-update-feed", with("own", FeedStatus::default()));
+    check("no-update-feed", with("", on()));
+    check("", with("http://separate/", FeedStatus::default()));
+    check("", with("", FeedStatus { is_off: true, ..FeedStatus::default() }));
+    check("", with("own", on()));
+    check("failed-update-feed", with("own", FeedStatus { error: Some("404".into()), ..on() }));
+    check("expired-update-feed", with("own", FeedStatus { expires_unix_s: Some(NOW), ..on() }));
+    check("overdue-security-update", with("own", waiting("stable", "1.10", true, 7 * DAY + 1)));
+    check("", with("own", waiting("stable", "1.10", true, 7 * DAY)));
+    check("", with("own", waiting("stable", "1.10", false, 8 * DAY)));
+    check("", with("own", waiting("stable", "1.9", true, 8 * DAY)));
+    check("", with("own", waiting("beta", "1.10", true, 8 * DAY)));
+    for (want, date) in [("", NOW + DAY), ("", NOW - 45 * DAY), ("old-release", NOW - 45 * DAY - 1)] {
+        check(want, |it, _| {
+            it.machines[0].status.iter_mut().for_each(|it| it.update.packages_unix_s = Some(date))
+        });
+    }
+}

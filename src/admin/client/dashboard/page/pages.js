@@ -247,6 +247,38 @@ function findings(model, rows) {
 }
 
 /** @type {(model: Model) => Element[]} */
+function feed(model) {
+  const { feed } = model.view;
+  const none = feed?.is_off
+    ? "It is turned off."
+    : "None is followed. Select one with proactl update follow.";
+  const source = table(model, feed?.url ? [feed] : [], {
+    title: "Feed",
+    empty: feed ? none : "Its state is unknown.",
+    columns: ["URL", "Last check", "State"],
+    text: ({ url }) => [url],
+    cells: ({ url, checked_unix_s: checked, error }) => [
+      url ?? "",
+      checked ? ago(checked) : "–",
+      detailed(badge(error ? "failed" : checked ? "current" : "checking"), error ?? ""),
+    ],
+  });
+  const releases = table(model, feed?.releases ?? [], {
+    title: "Waiting releases",
+    empty: "",
+    columns: ["Release", "Published", "Kind and fixes", "State"],
+    text: ({ version, channel, fixes }) => [version, channel, ...fixes],
+    cells: (release) => [
+      detailed(release.version, `channel ${release.channel}`),
+      ago(release.published_unix_s),
+      detailed(release.is_security ? badge("security") : "ordinary", release.fixes.join(", ")),
+      release.state,
+    ],
+  });
+  return feed?.releases.length ? [source, releases] : [source];
+}
+
+/** @type {(model: Model) => Element[]} */
 function updates(model) {
   const rollouts = table(model, model.view.rollouts, {
     title: "Rollouts",
@@ -260,7 +292,7 @@ function updates(model) {
         ? "halted"
         : rollout.is_paused
           ? "paused"
-          : done === group.length
+          : done === group.length || !rollout.version
             ? "completed"
             : "updating";
       return [
@@ -274,11 +306,12 @@ function updates(model) {
   const updaters = table(model, model.state.machines, {
     title: "Machines",
     empty: "Contacting the machines…",
-    columns: ["Machine", "Version", "Group", "Updater", "Reboot lock"],
+    columns: ["Machine", "Version", "Packages", "Group", "Updater", "Reboot lock"],
     text: ({ name, status }) => [name, status?.version, status?.update.group, status?.update.state],
     cells: ({ id, name, status }) => [
       name,
       status?.version ?? "–",
+      status?.update.packages_unix_s ? ago(status.update.packages_unix_s) : "unknown",
       status?.update.group ?? "–",
       status?.update.state === "downloading"
         ? progress(status.update.percent, 100)
@@ -286,7 +319,7 @@ function updates(model) {
       model.view.locks.some((lock) => lock.holder === id) ? badge("held") : "–",
     ],
   });
-  return [rollouts, updaters];
+  return [...feed(model), rollouts, updaters];
 }
 
 /** @type {(model: Model) => Element[]} */

@@ -9,7 +9,7 @@ interface Status {
   services: Record<string, number[]>;
   problems: string[];
   store: { has_quorum: boolean; members: Record<string, string[]>; member: Member | null };
-  update: { state: string; percent: number; error: string; group: string };
+  update: { state: string; percent: number; error: string; group: string; packages_unix_s: number | null };
   backups: { name: string; created_unix_s: number; revision: number; size_bytes: number }[];
 }
 
@@ -76,6 +76,22 @@ interface View {
   units: Unit[];
   locks: { group: string; holder: string; since_unix_s: number | null }[];
   rollouts: { group: string; channel: string; version: string; is_paused: boolean; halt: string | null }[];
+  feed?: Feed | null;
+}
+
+interface Feed {
+  url: string | null;
+  is_off: boolean;
+  checked_unix_s: number | null;
+  error: string | null;
+  releases: {
+    channel: string;
+    version: string;
+    published_unix_s: number;
+    is_security: boolean;
+    fixes: string[];
+    state: string;
+  }[];
 }
 
 interface State {
