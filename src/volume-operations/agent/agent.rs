@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use super::{execute, upkeep, work};
+use super::{execute, unit_directories, upkeep, work};
 
 /// The interval at which the disks are compared with the last report. The store is read only if they differ.
 const SCAN_INTERVAL: Duration = Duration::from_secs(3);
@@ -53,7 +53,7 @@ struct Agent {
 /// The disks as they are now. No earlier read of the store changes them afterwards.
 pub async fn scan() -> Result<Disk> {
     let _pass = PASS.lock().await;
-    execute(|| report::scan(&Survey::default())).await
+    execute(|| report::scan(&Survey::default(), &unit_directories::list())).await
 }
 
 /// Returns once the store has a report that was made after this call.
@@ -189,8 +189,12 @@ impl Agent {
     }
 
     async fn report(&self) -> Result<Disk> {
-        let survey = self.survey.clone();
-        let mut disk = execute(move || report::scan(&survey)).await?;
+        let (survey, units) = (self.survey.clone(), self.host.fleet()?.config.units_directory.clone());
+        let scan = move || {
+            unit_directories::refresh(units.as_ref());
+            report::scan(&survey, &unit_directories::list())
+        };
+        let mut disk = execute(scan).await?;
         upkeep::add_sizes(&mut disk);
         self.errors
             .iter()

@@ -6,6 +6,7 @@
 #![recursion_limit = "256"]
 
 pub mod agent;
+mod unit_directories;
 pub mod upkeep;
 mod work;
 

@@ -1,6 +1,7 @@
 //! The machine's report of its data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use proa_volume_model::disk::{DataCopy, Disk, Survey};
 use proa_volume_model::marker::Marker;
@@ -13,10 +14,11 @@ use crate::{Result, files, job, markers, podman, random_id};
 const MAX_GENERATED: usize = 500;
 
 /// Describes all copies, without their sizes, and answers a survey. An interrupted installation is completed first.
+/// The `directories` of plain units count as copies, like the volumes that those create.
 ///
 /// # Errors
 /// A marker or podman's records cannot be read.
-pub fn scan(survey: &Survey) -> Result<Disk> {
+pub fn scan(survey: &Survey, directories: &BTreeSet<String>) -> Result<Disk> {
     let mut disk = Disk { surveyed: survey.serial, jobs: job::resume()?, ..Disk::default() };
     let names = files::names(&podman::directory(""))?.into_iter().flat_map(|it| it.into_string());
     let (mut generated, named): (Vec<_>, Vec<_>) = names.partition(|it| source::is_generated(it));
@@ -25,6 +27,7 @@ pub fn scan(survey: &Survey) -> Result<Disk> {
         .into_iter()
         .chain(generated)
         .filter(|it| podman::directory(it).join("_data").symlink_metadata().is_ok());
+    let names = names.chain(directories.iter().filter(|it| Path::new(it).is_dir()).cloned());
     let all = names.map(|it| Marker::new(&it)).chain(markers::all()?).map(|it| (it.source.clone(), it));
     for (source, marker) in
         all.collect::<BTreeMap<_, _>>().into_iter().filter(|(it, _)| source::check(it).is_ok())

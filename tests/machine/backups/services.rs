@@ -189,9 +189,7 @@ fn a_program_outside_a_container_is_saved_at_one_instant() {
     machine.write("/srv/writer", "cd /var/lib/rows; while :; do echo >>a; echo >>z; sleep 0.001; done");
     operator.write("rows.service", "[Service]\nStateDirectory=rows\nExecStart=/bin/sh /srv/writer\n");
     operator.run("proactl backup target set $M1:/srv/backups; fleetctl start rows.service");
-    // An import makes the machine report the directory.
-    operator.run("mkdir rows; seq 999999 >rows/m; proactl volume import -y --volume /var/lib/rows rows");
-    machine.wait_for("[ -s /var/lib/rows/z ]");
+    machine.wait_for("[ -s /var/lib/rows/z ] && seq 999999 >/var/lib/rows/m");
     operator.expect("proactl backup run rows.service", "Saved /var/lib/rows");
     machine.wait_for("journalctl -u 'backup-freeze@*' | grep Started");
     operator.run("proactl backup restore -y rows.service --volume copy");

@@ -121,7 +121,7 @@ pub fn render_with_disks(file: &UnitFile) -> String {
 }
 
 /// The volumes and directories that a plain unit writes to, unless only its machine can expand their names.
-pub(crate) fn sources(name: &UnitName, file: &UnitFile) -> Vec<String> {
+pub fn sources(name: &UnitName, file: &UnitFile) -> Vec<String> {
     let specifiers = [
         ("%i", name.instance().unwrap_or_default()),
         ("%p", name.prefix()),
