@@ -57,7 +57,7 @@ struct Unlock {
     /// the fingerprint on the machine's console (default: ask for confirmation)
     #[argh(option)]
     fingerprint: Option<String>,
-    /// also confirm the kernel parameters that the machine has booted with
+    /// show the changes to its kernel parameters, and confirm them; with --fingerprint, without asking
     #[argh(switch)]
     confirm_parameters: bool,
     /// host name, ID, or address of the machine; only an address works while no other machine runs

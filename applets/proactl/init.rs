@@ -7,6 +7,7 @@ use proa_admin_client::init;
 use proa_admin_model::config::Change;
 use proa_admin_model::encryption::{Policy, refuse_credentials};
 use proa_machine_api::{About, Result};
+use proa_machine_client::say;
 
 use super::target::Target;
 
@@ -22,6 +23,9 @@ pub struct Init {
     /// stop a machine that cannot encrypt its disks (default: only those with UEFI and a TPM encrypt them)
     #[argh(switch)]
     encrypt: bool,
+    /// encrypt no disk
+    #[argh(switch)]
+    no_encrypt: bool,
     /// a Tang server that unlocks the disks instead of the TPM, as URL or URL#THUMBPRINT; implies --encrypt
     #[argh(option, arg_name = "url")]
     tang: Vec<String>,
@@ -51,6 +55,7 @@ impl Init {
         let Self {
             size,
             encrypt,
+            no_encrypt,
             tang,
             no_follow,
             set: mut parameters,
@@ -70,6 +75,10 @@ impl Init {
             return Err("--tang is empty: expected the URL of a Tang server".into());
         }
         proa_base::settings::checks::tang_servers(&tang.join(",")).about("invalid --tang")?;
+        if no_encrypt && (encrypt || parameters.iter().any(|it| it.starts_with("proa.encrypt"))) {
+            return Err("--no-encrypt conflicts with --encrypt and --set proa.encrypt".into());
+        }
+        parameters.extend(no_encrypt.then(|| "proa.encrypt=false".into()));
         if (encrypt || !tang.is_empty()) && !parameters.iter().any(|it| it.starts_with("proa.encrypt")) {
             // With the TPM as an alternative, a stolen machine would need no Tang server.
             parameters.push(if tang.is_empty() { "proa.encrypt=true" } else { "proa.encrypt=tang" }.into());
@@ -86,14 +95,18 @@ impl Init {
             parameters.push(DEFAULT_ENCRYPTION.into());
         }
         let words = Change { set: parameters.clone(), ..Change::default() }.words();
-        match Policy::of(&words)? {
+        let policy = Policy::of(&words)?;
+        match policy {
             Some(Policy { is_optional: true, .. }) if !encrypt => {
-                refuse_credentials(&words)
-                    .map_err(|error| format!("{error}, or add --set proa.encrypt=false"))?;
+                refuse_credentials(&words).map_err(|error| format!("{error}, or add --no-encrypt"))?;
             }
             Some(Policy { is_optional: false, .. }) => refuse_credentials(&words)?,
-            _ if encrypt || !tang.is_empty() => {
-                return Err("--set proa.encrypt conflicts with --encrypt and --tang".into());
+            _ if encrypt
+                || words.iter().any(|it| it.key == "proa.tang" && it.value.as_deref() != Some("")) =>
+            {
+                return Err(
+                    "--set proa.encrypt conflicts with --encrypt and --tang, as does --no-encrypt".into()
+                );
             }
             _ => {}
         }
@@ -117,8 +130,29 @@ impl Init {
         }
         let ssh_keys = ssh_key.iter().map(|path| public_keys(path)).collect::<Result<Vec<_>>>()?.concat();
         let endpoints = target.endpoints()?.unwrap_or_default();
+        let is_new = !directory.join("user-data").exists();
         init::Init { name, directory, endpoints, parameters, ssh_keys, is_default, images }
-            .run(super::validate::check_user_data)
+            .run(super::validate::check_user_data)?;
+        if is_new {
+            say(format!("\n{}", describe_encryption(policy.as_ref())));
+        }
+        Ok(())
+    }
+}
+
+fn describe_encryption(policy: Option<&Policy>) -> &'static str {
+    match policy {
+        None => "The disks will not be encrypted.",
+        Some(Policy { tang, .. }) if !tang.is_empty() => "The disks will be encrypted, and unlocked by Tang.",
+        Some(Policy { allows_unbound: true, .. }) => {
+            "The disks will be encrypted, and unlocked by an unbound TPM."
+        }
+        Some(Policy { is_optional: true, .. }) => {
+            "Machines with UEFI and a TPM will encrypt their disks; after new firmware, they need `proactl disk unlock`."
+        }
+        Some(_) => {
+            "The disks will be encrypted with the TPM; after new firmware, they need `proactl disk unlock`."
+        }
     }
 }
 

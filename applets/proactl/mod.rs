@@ -242,6 +242,7 @@ fn main(args: Vec<String>) -> ExitCode {
         "live",
         "no-backups",
         "no-browser",
+        "no-encrypt",
         "no-wait",
         "previous-boot",
         "strict",
@@ -249,6 +250,16 @@ fn main(args: Vec<String>) -> ExitCode {
         "volumes",
         "yes",
     ];
+    // Unlike other switches, this one is not off by default.
+    let is_init = args.iter().any(|it| it == "init") && !args.iter().any(|it| it == "exec");
+    let spell = |it: String| {
+        if is_init && ["-encrypt=false", "--encrypt=false"].contains(&it.as_str()) {
+            "--no-encrypt".into()
+        } else {
+            it
+        }
+    };
+    let args = Vec::from_iter(args.into_iter().map(spell));
     let words =
         if args.is_empty() { vec!["--help".into()] } else { proa_base::flags::normalise(&args, &switches) };
     let parsed = match Proactl::from_args(&[APPLET.name], &hoist(&words)) {

@@ -10,6 +10,8 @@ use crate::{change::render, redact::redact};
 pub const PARAMETERS: [&str; 3] = ["proa.encrypt", "proa.tang", "proa.unbound-tpm"];
 /// The prefix of a key with which an operator also confirms a locked machine's parameters.
 pub const CONFIRMING: &str = "confirm ";
+/// The start of the reason for which a machine refuses to use its key. The differences follow in parentheses.
+pub const UNCONFIRMED: &str = "no operator has confirmed its parameters";
 /// The limit for a [`Request`] or a [`Response`]. Each is one line of JSON, on the port of the machine API.
 pub const MAX_MESSAGE_BYTES: u64 = 16 << 10;
 
@@ -221,6 +223,11 @@ impl Locked {
     /// The fingerprint that its console shows.
     pub fn fingerprint(&self) -> String {
         proa_key::fingerprint(&self.public_key, &self.uuid)
+    }
+
+    /// Whether it has the key, but refuses its parameters.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.reason.starts_with(UNCONFIRMED)
     }
 
     /// The problem in one line, for a machine with this name or address.

@@ -32,6 +32,12 @@ fn it_preconfigures_images_and_never_replaces_a_key_or_user_data() {
         !operator.run("cat own/user-data").contains("feed"),
         "an existing cluster does not start to follow"
     );
+    operator.run("grep proa.encrypt=auto prod/user-data");
+    operator.expect(
+        "proactl init plain --encrypt=false; grep proa.encrypt=false plain/user-data",
+        "not be encrypted",
+    );
+    operator.expect_error("proactl init both --no-encrypt --set proa.tang=http://a", "conflicts");
     operator.expect_error("proactl init prod --size 5", "user-data exists and differs");
     operator.expect_error("proactl init prod --directory other", "the context prod exists");
     operator.run(

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use proa_base::{cmdline::Word, text::printable};
-use proa_config::redact::redact;
+use proa_config::{encryption::UNCONFIRMED, redact::redact};
 use proa_update_model::layout;
 
 use super::confirmation::installed_loader;
@@ -16,14 +16,16 @@ use super::{About, Result, STATE_NAME};
 use crate::mounts::{self, SYSROOT, in_new_root};
 use crate::{console, repair, sys};
 
-/// The start of the reason for which a boot is refused.
-pub const UNCONFIRMED: &str = "no operator has confirmed its parameters";
+/// The most differences that fit a response. None may be cut off, because an operator confirms what is shown.
+const MAX_SHOWN_BYTES: usize = 4096;
 
 /// The treatment of parameters that are not confirmed yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Unconfirmed {
     Refuse,
-    /// An operator has proven that they are wanted.
+    /// An operator wants them, which counts only after a refusal has shown them.
+    ConfirmShown,
+    /// An operator has put the cluster key next to them.
     Confirm,
 }
 
@@ -65,15 +67,19 @@ impl<'a> Gate<'a> {
             return Ok(());
         }
         self.volume.open(credential, STATE_NAME)?;
+        let is_shown = matches!(&*state, State::Refused(reason) if reason.starts_with(UNCONFIRMED));
+        let unconfirmed = if unconfirmed == Unconfirmed::ConfirmShown && !is_shown {
+            Unconfirmed::Refuse
+        } else {
+            unconfirmed
+        };
         let refusal = match self.while_mounted(|| self.check(unconfirmed)) {
             Ok(None) => {
                 *state = State::Open;
                 console::say(format_args!("unlocked /var with {source}"));
                 return Ok(());
             }
-            Ok(Some(differences)) => {
-                format!("{UNCONFIRMED} ({:.300})", printable(&redact(&differences)))
-            }
+            Ok(Some(differences)) => format!("{UNCONFIRMED} ({differences})"),
             Err(error) => error,
         };
         *state = State::Refused(refusal.clone());
@@ -94,9 +100,16 @@ impl<'a> Gate<'a> {
         let old = Trust::load(SYSROOT.as_ref())?;
         let trust =
             old.clone().unwrap_or_else(|| Trust::adopt(self.boot, installed_loader(SYSROOT.as_ref())));
-        if let Some(differences) = trust.unconfirmed(self.boot).filter(|_| unconfirmed == Unconfirmed::Refuse)
-        {
-            return Ok(Some(differences));
+        if let Some(differences) = trust.unconfirmed(self.boot) {
+            let shown = printable(&redact(&differences)).into_owned();
+            if shown.len() > MAX_SHOWN_BYTES && unconfirmed != Unconfirmed::Confirm {
+                return Err(
+                    "its parameters differ too much from the confirmed ones; restore cmdline.txt".into()
+                );
+            } else if unconfirmed == Unconfirmed::Refuse {
+                return Ok(Some(shown));
+            }
+            console::say_for_the_log(format_args!("an operator has confirmed the parameters ({shown:.800})"));
         }
         let new = trust.admit(self.boot);
         if old.as_ref() != Some(&new) {

@@ -13,13 +13,13 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use proa_base::cmdline::{self, Word};
-use proa_config::encryption::{CONFIRMING, Locked, MAX_MESSAGE_BYTES, Request, Response};
+use proa_config::encryption::{CONFIRMING, Locked, MAX_MESSAGE_BYTES, Request, Response, UNCONFIRMED};
 use proa_key::{Keys, UnlockKey};
 use proa_network_model::ruleset::policy::Networks;
 use socket2::{Domain, Socket, Type};
 
 use super::Result;
-use super::gate::{Gate, UNCONFIRMED, Unconfirmed};
+use super::gate::{Gate, Unconfirmed};
 use super::volume::Credential;
 use crate::console;
 
@@ -47,7 +47,7 @@ impl Shared<'_> {
     fn try_key(&self, text: &str) -> Result {
         let (text, unconfirmed) = text
             .strip_prefix(CONFIRMING)
-            .map_or((text, Unconfirmed::Refuse), |it| (it, Unconfirmed::Confirm));
+            .map_or((text, Unconfirmed::Refuse), |it| (it, Unconfirmed::ConfirmShown));
         let Locked { uuid, cluster_keys, .. } = self.locked().clone();
         let derive =
             |keys: Keys| Vec::from_iter(keys.all().map(|key| key.wrapping_key().recovery_key(&uuid)));
@@ -128,7 +128,10 @@ impl Shared<'_> {
                 })
                 .and_then(|passphrase| self.try_key(&passphrase))
                 .inspect(|()| {
-                    console::say(format_args!("received the recovery key from {}", peer.ip().to_canonical()))
+                    console::say_for_the_log(format_args!(
+                        "received the recovery key from {}",
+                        peer.ip().to_canonical()
+                    ))
                 })
                 .map(|()| locked),
         };
@@ -146,9 +149,12 @@ impl Shared<'_> {
         let address = addresses.first().map_or("ADDRESS".to_owned(), ToString::to_string);
         console::say(format_args!("disk {}, cluster key {}", locked.uuid, locked.cluster_keys.join(" or ")));
         console::say(format_args!("fingerprint {}", locked.fingerprint()));
-        console::say(format_args!(
-            "retrying; run `proactl disk unlock {address}`, or type the cluster key or the recovery key here"
-        ));
+        console::say(match locked.is_unconfirmed() {
+            true => format!("undo the change, or run `proactl disk unlock {address} --confirm-parameters`"),
+            false => format!(
+                "retrying; run `proactl disk unlock {address}`, or type the cluster key or the recovery key here"
+            ),
+        });
     }
 }
 

@@ -13,7 +13,8 @@ use super::{About, Result};
 
 /// The attempts with a bound TPM, which gets no more once the network has started.
 const TPM_ATTEMPTS: usize = 3;
-const CHANGED: &str = "the firmware, the boot program, the release or the parameters have changed";
+const CHANGED: &str = "the firmware, the boot program, the release or the parameters have changed (if you do not know \
+                       why, reinstall the machine instead of sending it a key)";
 
 pub struct Unlocking<'a> {
     gate: &'a Gate<'a>,

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use proa_config::encryption::{CONFIRMING, Locked, MAX_MESSAGE_BYTES, Request, Response, is_uuid};
+use proa_config::encryption::{
+    CONFIRMING, Locked, MAX_MESSAGE_BYTES, Request, Response, UNCONFIRMED, is_uuid,
+};
 use proa_key::{Keys, seal_recovery_key};
 use proa_machine_api::inventory::{self, Machine};
 use proa_machine_api::{About, Code, Error, Result, context::parse_endpoint, routes};
@@ -57,7 +59,8 @@ pub(crate) async fn find_locked(endpoints: &[String]) -> Option<Error> {
     Some(if locked.uuid.is_empty() {
         error
     } else {
-        error.hint(&format!("run proactl disk unlock {endpoint} --key-file key.txt"))
+        let flag = if locked.is_unconfirmed() { " --confirm-parameters" } else { "" };
+        error.hint(&format!("run proactl disk unlock {endpoint} --key-file key.txt{flag}"))
     })
 }
 
@@ -153,12 +156,23 @@ pub async fn unlock(
         format!("the disk needs the cluster key {}, and {source}; {remedy}", locked.cluster_keys.join(" or "))
     })?;
     confirm(&locked.fingerprint(), consent.fingerprint)?;
-    let recovery_key =
-        if consent.confirms_parameters { format!("{CONFIRMING}{recovery_key}") } else { recovery_key };
-    let sealed_key =
-        seal_recovery_key(&locked.public_key, &locked.uuid, &recovery_key, proa_base::random::random()?);
-    path.send(&Request { sealed_key: Some(sealed_key.ok_or("the machine's public key is invalid")?) })
-        .await?;
+    let send_key = async |prefix: &str| {
+        let (key, random) = (format!("{prefix}{recovery_key}"), proa_base::random::random()?);
+        let sealed_key = seal_recovery_key(&locked.public_key, &locked.uuid, &key, random);
+        path.send(&Request { sealed_key: Some(sealed_key.ok_or("the machine's public key is invalid")?) })
+            .await
+    };
+    if let Err(error) = send_key("").await {
+        let differences = error.message.split_once(UNCONFIRMED).and_then(|(_, rest)| rest.rsplit_once("; "));
+        let Some((differences, _)) = differences.filter(|_| consent.confirms_parameters) else {
+            return Err(error);
+        };
+        say(format!("Changed parameters:{}", proa_base::text::printable(differences)));
+        if consent.fingerprint.is_none() && !ask("Are all of these changes yours?")? {
+            return Err("canceled; the machine stays locked".into());
+        }
+        send_key(CONFIRMING).await?;
+    }
     say("The machine has its disk's key, and continues its boot.");
     if let Ok(cluster) = &cluster
         && cluster
@@ -185,13 +199,14 @@ fn confirm(actual: &str, expected: Option<&str>) -> Result {
         None if !io::stdin().is_terminal() => {
             Err("no key was sent: pass the fingerprint on the machine's console with --fingerprint".into())
         }
-        None => {
-            eprint!("Does the machine's console show this fingerprint? [y/N] ");
-            let mut reply = String::new();
-            io::stdin().read_line(&mut reply).about("cannot read the reply")?;
-            matches!(letters(&reply).as_str(), "y" | "yes")
-                .then_some(())
-                .ok_or("canceled; no key was sent".into())
-        }
+        None if ask("Does the machine's console show this fingerprint?")? => Ok(()),
+        None => Err("canceled; no key was sent".into()),
     }
+}
+
+fn ask(question: &str) -> Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut reply = String::new();
+    io::stdin().read_line(&mut reply).about("cannot read the reply")?;
+    Ok(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -101,9 +101,9 @@ fn a_thief_gets_no_key_and_the_operator_binds_the_machine_again() {
     drop(host);
     let host = Host::with_uefi(&site, card);
     let unlock = unlock(&host.fingerprint(CHANGED));
-    operator.expect_error(&unlock, "(+console=tty1)");
-    operator.run(&format!("{unlock} --confirm-parameters"));
+    operator.expect(&format!("{unlock} --confirm-parameters"), "Changed parameters: (+console=tty1)");
     check_markers(&site);
+    operator.expect("proactl logs -k -n 2000", "an operator has confirmed the parameters (+console=tty1)");
     operator.wait_for("proactl disk encryption", &[" tpm\n"]);
     drop(host);
     Host::with_uefi(&site, card).hear("init: unlocked /var with the TPM");
