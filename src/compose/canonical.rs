@@ -138,6 +138,12 @@ impl Scope<'_> {
                 "{path}.x-proa: expected directly in a service; check the indentation"
             )));
         }
+        if let Some(name) = key.strip_prefix("x-proa.").filter(|_| is_object) {
+            let path = child_path(path, key);
+            return Err(value.diagnostic(format!(
+                "{path}: expected the key {name} below x-proa, as in x-proa: {{{name}: ...}}"
+            )));
+        }
         let Some(kind) = parent.field(key) else {
             let hint = match path.is_empty() && value.get("image").is_some() {
                 true => "move the service below a services key".to_owned(),

@@ -237,6 +237,7 @@ fn unsupported_keys_are_refused_with_line_and_reason() {
         ("x-proa: {store_prefixes: [/a]}",    "4: services.web.x-proa.store_prefixes: invalid prefix \"/a\""),
         ("x-proa: {store_prefixes: /a/}\nnetwork_mode: host", "4: services.web.x-proa.store_prefixes: the store recognizes"),
         ("x-proa: {routes: [{url: 'http://a', allow: 10.0.0.5/8}]}", "4: services.web.x-proa.routes: 10.0.0.5/8 has host bits"),
+        ("x-proa.access: [store]", "4: services.web.x-proa.access: expected the key access below x-proa"),
         ("deploy: {x-proa: {stateful: true}}", "4: services.web.deploy.x-proa: expected directly in a service"),
         ("x-proa: {routes: [{url: a.test/b, redirect: 'https://a.test'}]}", "4: services.web.x-proa.routes: https://a.test/b redirects to itself"),
         (r"volumes: ['C:\data:/data']",       "4: services.web.volumes: the source is a Windows path"),
