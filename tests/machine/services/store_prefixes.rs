@@ -113,7 +113,7 @@ fn the_machines_network_gives_no_access_by_itself(machine: &Machine) {
         ),
     );
     expect(machine, "fleetctl up --timeout 3m /host/compose.yaml", 0, &[]);
-    for address in ["127.0.0.1:2379", "172.17.42.1:2379", "127.0.0.1:4001"] {
+    for address in ["127.0.0.1:2379", "127.0.0.1:4001"] {
         let request = format!("wget -T 10 -O- {address}/version");
         expect(machine, &format!("fleetctl exec host-web {request}"), 1, &["refused"]);
         expect(machine, &format!("fleetctl exec host-side {request}"), 0, &["etcdserver"]);

@@ -56,7 +56,8 @@ fn a_stack_that_exhausts_its_quota_leaves_the_store_to_the_others() {
     let Some(cluster) = Cluster::start(2, PARAMETERS) else { return };
     cluster.machines.iter().for_each(|machine| machine.import_busybox("busybox"));
     let [first, second] = &cluster.machines[..] else { unreachable!() };
-    up(first, "bank", "store_prefixes: /bank/");
+    // Its six locks write more than the default quota, which would make it a heavy writer too.
+    up(first, "bank", "store_prefixes: /bank/, store_quota: 4m");
     up(first, "blog", "access: store, store_prefixes: /blog/");
 
     for (write, prefix) in [(V3, "/blog/"), (V2, "/shared/"), (MANY_KEYS, "/shared/"), (V2, "/blog/")] {
