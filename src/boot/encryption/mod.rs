@@ -4,7 +4,7 @@
 //!
 //! * The *machine key* is random, and is stored inside `/var`. It unlocks the data disks and authorizes all changes
 //!   to headers. Tang servers protect a copy of it; the TPM protects keyslots of its own on `/var`,
-//!   one for each boot that it accepts ([`policy`]).
+//!   one for each boot that it accepts.
 //! * A *recovery key* derives from a cluster key and the disk's UUID. There is one for each trusted cluster key.
 //!
 //! `/init` creates and unlocks `/var`. The provisioning agent and `proad` do everything else.
