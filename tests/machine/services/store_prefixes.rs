@@ -118,7 +118,12 @@ fn the_machines_network_gives_no_access_by_itself(machine: &Machine) {
         expect(machine, &format!("fleetctl exec host-web {request}"), 1, &["refused"]);
         expect(machine, &format!("fleetctl exec host-side {request}"), 0, &["etcdserver"]);
     }
-    expect(machine, "fleetctl run host-web wget -T 10 -O- 127.0.0.1:2379/version", 1, &["refused"]);
+    expect(
+        machine,
+        "cd /host && fleetctl run --rm web wget -T 10 -O- 127.0.0.1:2379/version",
+        1,
+        &["refused"],
+    );
     expect(machine, "fleetctl down /host/compose.yaml", 0, &[]);
     machine.wait_for("! nft list tables | grep proa-host");
 }
