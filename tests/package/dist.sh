@@ -230,7 +230,7 @@ test_a_security_update_is_shipped() {
 test_clean_keeps_signing_keys() {
     install -D /dev/null 'build/my keys/prod/release.pk8'
     make --silent clean
-    check 'make clean keeps signing keys and releases' 0 'my keys releases' sh -c 'cd build && echo *'
+    check 'make clean keeps signing keys and releases' 0 'keys my keys releases' sh -c 'cd build && echo *'
 }
 
 host_suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
