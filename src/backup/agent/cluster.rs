@@ -23,6 +23,9 @@ use super::repository::{Content, Session};
 use super::{Cause, Job, WORK_DIRECTORY, keys, locks, now_unix_s, ownership, records};
 use crate::snapshots;
 
+/// The error of an attempt that a key rotation has overtaken. The next one uses the new key.
+const KEY_CHANGED: &str = "the cluster key has changed during the backup";
+
 /// The value for [`Record::content`].
 pub fn content(host: &Host, cluster: &Cluster, groups: &[plan::Group]) -> Result<(String, String)> {
     Ok((read_keys(&host.key_file)?.own.cluster(), plan::fingerprint(cluster, groups)))
@@ -53,6 +56,15 @@ impl Job<'_> {
     }
 
     async fn save_cluster(&self, run: u64, previous: &Record, content: (String, String)) -> Result {
+        loop {
+            match self.save_with_own_key(run, previous, content.clone()).await {
+                Err(error) if error.message == KEY_CHANGED => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn save_with_own_key(&self, run: u64, previous: &Record, content: (String, String)) -> Result {
         let (mut session, directory, key) =
             (self.reading().await?, directory(), read_keys(&self.host.key_file)?.own);
         let (verdict, opened) =
@@ -77,12 +89,18 @@ impl Job<'_> {
         let time_unix_s = now_unix_s();
         snapshots::download(self.host, &directory.join(STORE_FILE)).await?;
         snapshots::verify(directory.join(STORE_FILE)).await.about("the store's snapshot is invalid")?;
+        // Whoever has this key opens the repository, so the key that a rotation brings must stay out of it.
+        let mut wrapping_keys = self.host.retired_keys();
+        wrapping_keys.extend([proa_machine_host::wrapping_key(&key)]);
+        if read_keys(&self.host.key_file)?.own != key {
+            return Err(KEY_CHANGED.into());
+        }
         let catalog = Catalog {
             format: FORMAT,
             settings: self.settings.clone(),
             password: session.access.password.clone(),
             generations: session.access.generations.clone(),
-            wrapping_keys: self.host.wrapping_keys()?,
+            wrapping_keys,
             records: records::overview(self.host).await?.records,
             machines: save_settings(&session, &directory).await?,
             has_images: proa_image_agent::upkeep::link_all(self.host, directory.join(IMAGES_DIRECTORY))
