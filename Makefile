@@ -26,6 +26,7 @@
 #   make provisioning      test the installation media, disk controllers and user data in virtual machines
 #   make screenshots       regenerate the pictures of the dashboard
 #   make keys              create the signing keys in build/keys, or in PROA_KEYS
+#   make publisher PROA_FEED=URL  make that feed and your keys the defaults of this repository
 #   make release           build and sign update payloads; publish them if OMAHA_SERVER is set
 #   make dist              build everything to publish in build/dist, from a clean tree and current packages
 #   make outdated          list the image's Debian packages that have updates (LIST=packages.list of another image)
@@ -64,7 +65,7 @@ export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build quick-programs test-programs image quick-image media quick-media package package-check keys release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks soak operations provisioning screenshots one quick test prove nightly planned-benchmarks bench bench-etcd bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-network load profile clean
+.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build quick-programs test-programs image quick-image media quick-media package package-check keys publisher release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks soak operations provisioning screenshots one quick test prove nightly planned-benchmarks bench bench-etcd bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -124,6 +125,9 @@ package-check: package
 
 keys: build
 	@$(release)/proa-release keygen "$${PROA_KEYS:-build/keys}"
+
+publisher:
+	@buildroot/publisher.sh set "$${PROA_KEYS:-build/keys}" "$${PROA_FEED:-}"
 
 release: image
 	buildroot/release.sh

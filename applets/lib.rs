@@ -5,6 +5,7 @@
 
 #[cfg(any(test, not(feature = "machine")))]
 mod client;
+pub mod cluster;
 mod context;
 #[cfg(feature = "machine")]
 mod coreos_setup_environment;

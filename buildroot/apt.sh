@@ -18,15 +18,15 @@ suites() {
     echo "deb $debian_security $1-security main non-free-firmware"
 }
 
-# What the image is made of.
-image_suites() { suites trixie; }
+# What the image is made of. The file PROA_APT_SOURCES replaces these lines.
+image_suites() { if [ -n "${PROA_APT_SOURCES:-}" ]; then cat "$PROA_APT_SOURCES"; else suites trixie; fi; }
 
 # Gives apt the folder $1 for its own things and the lines of standard input as sources, and
 # fetches their lists. `apt_options` are then those of each further call. Other arguments go to
 # `apt-get update`, which only warns about an unreachable mirror unless it gets --error-on=any.
 apt_home() {
     mkdir -p "$1"/{lists,archives}/partial
-    sed "s,^deb ,deb [signed-by=$keyring] ," >"$1/sources.list"
+    sed "/^deb *\\[/! s,^deb ,deb [signed-by=$keyring] ," >"$1/sources.list"
     touch "$1/status"
     apt_options=(
         -o Dir::Etc::SourceList="$1/sources.list" -o Dir::Etc::SourceParts=/dev/null

@@ -87,7 +87,7 @@ commit_now=$(clean_commit)
 check_versions
 
 mkdir "$work/dist"
-cp -t "$work/dist" build/{proa.img.zst,vmlinuz,initrd,proa.deb,proa.tar.zst,sbom.spdx.json,packages.list} \
+cp -t "$work/dist" $programs/proa build/{proa.img.zst,vmlinuz,initrd,proa.deb,proa.tar.zst,sbom.spdx.json,packages.list} \
     build/media/{proa.iso,proa.qcow2,pxe/install.cpio,pxe/boot.ipxe} "build/releases/$version"/{release.json,*.payload}
 (cd "$work/dist" && sha256sum -- * >../SHA256SUMS && mv ../SHA256SUMS .)
 rm -rf build/dist

@@ -9,6 +9,7 @@
 #   release-info      what the slot holds: its version and root hash
 #   packages.list     the Debian packages in it, with their versions
 #   sbom.spdx.json    every file and component of the image, with licenses and sources
+#   linked/           the components of the binary, with their licenses
 #   root/             the tree that the slot was packed from, for variant.sh
 #
 # PROA_VERSION is the version that the system says it has, the workspace's unless
@@ -16,7 +17,9 @@
 # set; they are made when there are none. PROA_INTEL_MICROCODE=1 adds Intel's CPU
 # microcode. PROA_PACKAGES is the packages.list of an earlier image whose packages
 # are wanted again; else they are those of today. PROA_DOWNLOAD_LEVEL is zstd's level
-# for proa.img.zst (default 12). PROA_FEED is the URL of the feed that new clusters follow.
+# for proa.img.zst (default 12). PROA_FEED is the URL of the feed that new clusters follow; the default is
+# that of publisher.txt if the keys are its publisher's. PROA_LINKED is the directory `linked` of an
+# earlier image with the same binary, for a build without Cargo.
 #
 # Everything is made from plain files: no loop device, no mount, no root.
 set -euo pipefail
@@ -37,8 +40,6 @@ trap 'rm -rf "$work"' EXIT
 
 version=${PROA_VERSION:-$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)}
 download_level=${PROA_DOWNLOAD_LEVEL:-12}
-[[ ${PROA_FEED:-} =~ ^(https?://[][A-Za-z0-9.:-]+(/[A-Za-z0-9._~%+/-]*)?)?$ ]] ||
-    { echo "image: PROA_FEED=$PROA_FEED: expected https://HOST/PATH, without credentials or a query" >&2; exit 1; }
 
 # Sizes in MiB.
 esp_start=1 esp_size=256
@@ -141,7 +142,7 @@ partition() {
         --slot-b $slot_b_start+$slot_size --state $state_start+$state_size "$work/disk"
 }
 
-sbom() { "$release_tool" sbom --root "$out/root" --debian "$debian" --version "$version" "$@"; }
+sbom() { "$release_tool" sbom --root "$out/root" --debian "$debian" --linked "$out/linked" --version "$version" "$@"; }
 
 place() { dd if="$1" of="$work/disk" bs=1M seek="$2" conv=notrunc,sparse status=none; }
 
@@ -149,6 +150,9 @@ place() { dd if="$1" of="$work/disk" bs=1M seek="$2" conv=notrunc,sparse status=
 . buildroot/cache.sh
 . buildroot/release-tool.sh
 keys=$(keys_folder)
+PROA_FEED=${PROA_FEED:-$(buildroot/publisher.sh feed "$keys")}
+export PROA_FEED
+[ -z "$PROA_FEED" ] || buildroot/publisher.sh check "$PROA_FEED"
 PROA_PACKAGES=$(buildroot/packages.sh)
 export PROA_PACKAGES
 debian=$(buildroot/debian.sh)
@@ -164,7 +168,7 @@ key=$({
         -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum
 } | content_key)
 complete=yes
-for file in vmlinuz initrd slot proa.img proa.img.zst packages.list sbom.spdx.json release-info root/usr/bin/proa; do
+for file in vmlinuz initrd slot proa.img proa.img.zst packages.list sbom.spdx.json release-info linked/components.json root/usr/bin/proa; do
     [ -f "$out/$file" ] || complete=no
 done
 if [ $complete = yes ] && [ "$(cat "$out/image.key" 2>/dev/null)" = "$key" ]; then
@@ -184,9 +188,12 @@ place "$work/state" $state_start
 cp --sparse=always "$work/disk" "$out/root/usr/lib/proa/disk"
 partition --bootable
 make_initrd
+rm -rf "$out/linked"
+if [ -n "${PROA_LINKED:-}" ]; then cp -r "$PROA_LINKED" "$out/linked"; else "$release_tool" linked "$out/linked"; fi
 sbom --install-licenses
 make_slot
-sbom --created "$(git log -1 --format=%ct 2>/dev/null || echo "$SOURCE_DATE_EPOCH")" --output "$out/sbom.spdx.json"
+created=$(git --git-dir=.git log -1 --format=%ct 2>/dev/null || cat "$out/root/usr/share/proa/packages-date")
+sbom --created "$created" --output "$out/sbom.spdx.json"
 make_boot_program "$debian/usr/lib/systemd/boot/efi/linuxx64.efi.stub"
 make_esp
 add_bios_loader "$debian"

@@ -11,7 +11,8 @@
 # The tree, which the Debian package has at /usr/lib/proa:
 #
 #   bin/                  the binary, a link for each command, `proa cluster`, proa-release
-#   share/proa/           the image as it is downloaded, kernel and initrd, the demo application
+#   share/proa/           the image as it is downloaded, kernel and initrd, the demo application,
+#                         and the recipe with which `proa-release rebuild` builds the image again
 #   share/man/ and others manual pages and completions
 #   lib/systemd/system/   units for an ordinary computer
 set -euo pipefail
@@ -26,6 +27,22 @@ export SOURCE_DATE_EPOCH=1735689600
 work=$(mktemp -d build/package.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 tree=$work/proa
+cmp --silent "$programs/proa" build/root/usr/bin/proa ||
+    { echo "package: the image in build has another binary than $programs; run \`make image\`" >&2; exit 1; }
+
+pack() { tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$@"; }
+
+# The scripts, and the settings of this build as defaults for the next.
+write_recipe() {
+    local feed=build/root/usr/share/proa/feed intel=0
+    mkdir "$work/recipe"
+    cp -rH buildroot LICENSE SECURITY.md build/linked "$work/recipe"
+    [ ! -e build/root/usr/lib/x86_64-linux-gnu/kernel/GenuineIntel.cpio ] || intel=1
+    printf '[ -n "${%s:-}" ] || export %q\n' PROA_FEED "PROA_FEED=$([ ! -e $feed ] || cat $feed)" \
+        PROA_INTEL_MICROCODE "PROA_INTEL_MICROCODE=$intel" DEBFULLNAME "DEBFULLNAME=${DEBFULLNAME:-}" \
+        DEBEMAIL "DEBEMAIL=${DEBEMAIL:-}" >"$work/recipe/settings.sh"
+    pack -C "$work/recipe" --mode=u+w,go=u-w . | zstd -q -12 -o "$1"
+}
 
 install -Dt "$tree/bin" "$programs"/{proa,proa-qemu,proa-release}
 strip "$tree/bin/proa-release"
@@ -36,14 +53,14 @@ mv "$work"/help/usr/share/* "$tree/share"
 install -Dm 644 -t "$tree/share/proa" build/{vmlinuz,initrd,proa.img.zst,packages.list}
 cp -RL buildroot/demo build/demo-images "$tree/share/proa"
 chmod -R go=u-w "$tree"/share/proa/demo*
-install -Dm 644 -t "$tree/lib/systemd/system" buildroot/package/*.service
+install -Dm 644 -t "$tree/lib/systemd/system" buildroot/package/*.{service,timer}
+write_recipe "$tree/share/proa/recipe.tar.zst"
 install -Dm 644 -t "$tree/share/doc/proa" LICENSE SECURITY.md build/sbom.spdx.json
 # The package contains the image, and with it every component of the image.
 cp -r build/root/usr/share/licenses "$tree/share/proa/licenses"
 gzip -9n "$tree"/share/man/man1/*
 
-tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c proa |
-    zstd -q -f -T0 -12 --long=27 -o build/proa.tar.zst.part
+pack -C "$work" proa | zstd -q -f -T0 "-${PROA_DOWNLOAD_LEVEL:-12}" --long=27 -o build/proa.tar.zst.part
 mv build/proa.tar.zst.part build/proa.tar.zst
 
 # Debian has an etcd, an etcdctl, an etcdutl and a docker, too, whose pages and completions keep their places.
@@ -82,7 +99,7 @@ control=${control/@MAINTAINER@/"$maintainer"}
 echo "${control/@SIZE@/$(du -sk --apparent-size "$package" | cut -f 1)}" >"$package/DEBIAN/control"
 (cd "$package" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 # Most of it is packed already.
-dpkg-deb --root-owner-group -Zgzip -z6 --build "$package" "$work/proa.deb" >/dev/null
+dpkg-deb --root-owner-group -Zgzip "-z$((${PROA_DOWNLOAD_LEVEL:-12} < 6 ? 1 : 6))" --build "$package" "$work/proa.deb" >/dev/null
 mv "$work/proa.deb" build/proa.deb
 (cd build && sha256sum proa.deb proa.tar.zst proa.img.zst vmlinuz initrd sbom.spdx.json >SHA256SUMS)
 

@@ -21,7 +21,7 @@ if [ -n "$wanted" ] && [ "$wanted" != last ] && [ "$wanted" != current ]; then
 fi
 
 names=$(grep -v -e '^#' -e '^$' buildroot/packages.txt)
-key=$(echo "$names" | content_key)
+key=$({ echo "$names" && cat "${PROA_APT_SOURCES:-/dev/null}"; } | content_key)
 list=$cache_root/packages-$key-$(date +%F)
 last=$(compgen -G "$cache_root/packages-$key-*" | LC_ALL=C sort | tail -n 1 || true)
 if [ "$wanted" = last ]; then list=${last:-$list}; fi

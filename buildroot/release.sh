@@ -6,7 +6,7 @@
 #   DIR/VERSION/proa-VERSION-from-X.payload   the difference to each of the last releases
 #   DIR/VERSION/release.json                  what they are, signed
 #
-# The last releases are those that stand in DIR. PROA_VERSION gives the version.
+# The last releases are those in DIR, and those of the feed in the directory PROA_PUBLIC. PROA_VERSION gives the version.
 # Of the settings below each has what suits most; OMAHA_SERVER is where to publish.
 set -euo pipefail
 umask 022
@@ -22,6 +22,8 @@ deltas=${PROA_DELTAS:-3}
 # A release that nobody renews for so long is not taken any more: whoever keeps
 # machines from newer ones cannot do so for ever.
 expires_days=${PROA_EXPIRES_DAYS:-365}
+# zstd's level for the payloads.
+level=${PROA_PAYLOAD_LEVEL:-19}
 # The lowest version that can take this one.
 minimum=${PROA_MINIMUM:-0.2.0}
 
@@ -40,6 +42,7 @@ chain=()
 for set in "$keys"/keys-[0-9]*.json; do
     [ ! -f "$set" ] || chain+=(--keys "$set")
 done
+[ ! -f "${PROA_PUBLIC:-/nonexistent}/feed.json" ] || "$release_tool" bases --keys "$keys" "$PROA_PUBLIC" "$releases"
 dir=$releases/$VERSION
 mkdir -p "$dir"
 # What is published must not change under its name.
@@ -49,13 +52,14 @@ if [ -f "$dir/release.json" ]; then
 fi
 cp build/slot "$dir/slot"
 
+payload() { "$release_tool" payload --new "$dir/slot" --rsa-key "$keys/payload-key.pem" --level "$level" "$@"; }
+
 echo "== creating the payloads of $VERSION"
-"$release_tool" payload --new "$dir/slot" --rsa-key "$keys/payload-key.pem" -o "$dir/proa-$VERSION.payload"
+payload -o "$dir/proa-$VERSION.payload"
 signed=(--payload "$dir/proa-$VERSION.payload")
 while read -r old; do
     [ -f "$releases/$old/release.json" ] || continue
-    "$release_tool" payload --new "$dir/slot" --old "$releases/$old/slot" \
-        --rsa-key "$keys/payload-key.pem" -o "$dir/proa-$VERSION-from-$old.payload"
+    payload --old "$releases/$old/slot" -o "$dir/proa-$VERSION-from-$old.payload"
     signed+=(--payload "$dir/proa-$VERSION-from-$old.payload" --from "$releases/$old/release.json")
 done < <(lower_versions | head -n "$deltas")
 "$release_tool" metadata --app "$app" --version "$VERSION" --slot "$dir/slot" --minimum "$minimum" \

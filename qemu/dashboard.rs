@@ -7,6 +7,21 @@ use std::process::{Child, Command, Stdio};
 
 use crate::{Cluster, Machine, spawn};
 
+/// The variables that would take precedence over the demo's context, and might lead to a real cluster.
+pub const OVERRIDES: [&str; 6] = [
+    "PROA_CONTEXT",
+    "PROA_IDENTITY",
+    "FLEETCTL_ENDPOINT",
+    "ETCDCTL_ENDPOINTS",
+    "LOCKSMITHCTL_ENDPOINT",
+    "OMAHACTL_ENDPOINT",
+];
+
+/// Makes a client use the context in `dir`.
+pub fn in_context<'a>(command: &'a mut Command, dir: &Path) -> &'a mut Command {
+    OVERRIDES.iter().fold(command.env("PROA_CONFIG_DIR", dir), |command, name| command.env_remove(name))
+}
+
 /// A running `proactl dashboard`.
 pub struct Dashboard {
     /// Its address, with the access token.
@@ -22,12 +37,7 @@ impl Dashboard {
     pub fn start(proa: &Path, cluster: &Cluster, dir: &Path) -> io::Result<Self> {
         let proactl = |arguments: &[&str]| {
             let mut command = Command::new(proa);
-            command
-                .arg("proactl")
-                .args(arguments)
-                .env("PROA_CONFIG_DIR", dir)
-                .env_remove("PROA_CONTEXT")
-                .env_remove("PROA_IDENTITY");
+            in_context(&mut command, dir).arg("proactl").args(arguments);
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).process_group(0);
             command
         };

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod dashboard;
 pub mod disk;
 pub mod error;
+pub mod file_server;
 pub mod fleet;
 pub mod hub;
 pub mod image;

@@ -1,5 +1,6 @@
 //! `proa-qemu`: boots the image on this host, one machine or a cluster. `proa cluster` starts it.
 
+mod check;
 mod place;
 mod prompt;
 mod session;
@@ -21,6 +22,7 @@ struct Arguments {
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum Command {
+    Check(CheckArguments),
     Cluster(ClusterArguments),
     One(OneArguments),
 }
@@ -50,6 +52,22 @@ struct ClusterArguments {
     once: bool,
 }
 
+/// Boot one machine, and check that it runs the demo. With --feed, also check that it installs a release; the
+/// exit status is 3 if it fails before that.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "check")]
+struct CheckArguments {
+    /// directory of the image (default: the installed image, or build)
+    #[argh(option, default = "place::image()")]
+    image: PathBuf,
+    /// directory of a feed that has a security release on the channel stable
+    #[argh(option, arg_name = "dir")]
+    feed: Option<PathBuf>,
+    /// version of that release
+    #[argh(option, arg_name = "version")]
+    to: Option<String>,
+}
+
 /// Boot one machine with its console on this terminal. Press Ctrl-A X to stop it.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "one")]
@@ -68,6 +86,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     let result = match arguments.command {
+        Command::Check(arguments) => check(arguments),
         Command::Cluster(arguments) => cluster(arguments),
         Command::One(arguments) => one(&arguments),
     };
@@ -80,7 +99,11 @@ fn arguments() -> Result<Arguments, ExitCode> {
     let usage = proa_base::usage::of::<Arguments>(if place::name() == "proa" { "proa" } else { "proa-qemu" });
     let usage = match usage.name {
         "proa" => usage.with_examples(&["proa cluster --machines 5 --unit compose.yaml"]),
-        _ => usage.with_examples(&["proa-qemu cluster --unit my.service", "proa-qemu one --image build"]),
+        _ => usage.with_examples(&[
+            "proa-qemu check --image build",
+            "proa-qemu cluster --unit my.service",
+            "proa-qemu one --image build",
+        ]),
     };
     let mut words: Vec<_> = env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     if words == ["cluster", "--version"] {
@@ -89,7 +112,23 @@ fn arguments() -> Result<Arguments, ExitCode> {
     cli::parse(&usage, words)
 }
 
+fn check(CheckArguments { image, feed, to }: CheckArguments) -> Result<ExitCode, Box<dyn error::Error>> {
+    let update = match (feed, to) {
+        (Some(feed), Some(version)) => Some(check::Update { feed, version }),
+        (None, None) => None,
+        (Some(_), None) | (None, Some(_)) => return Err("--feed and --to need each other".into()),
+    };
+    let (unit, append) = (place::demo(), String::new());
+    let arguments = ClusterArguments { machines: 1, unit, image, proa: None, append, once: true };
+    check::run(wanted(arguments)?, update.as_ref())
+}
+
 fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error>> {
+    let then: session::Then<'_> = if arguments.once { &|_, _| Ok(()) } else { &session::stay };
+    session::run(&wanted(arguments)?, then)
+}
+
+fn wanted(arguments: ClusterArguments) -> Result<Wanted, Box<dyn error::Error>> {
     if !(1..=9).contains(&arguments.machines) {
         return Err(format!("--machines {}: expected 1 to 9", arguments.machines).into());
     }
@@ -107,13 +146,13 @@ fn cluster(arguments: ClusterArguments) -> Result<ExitCode, Box<dyn error::Error
     if arguments.unit == place::demo() && !place::demo_images().is_dir() {
         return Err("the demo's container images are missing: run `make demo-images` to build them".into());
     }
-    session::run(&Wanted {
+    Ok(Wanted {
         image,
         machines: arguments.machines,
         unit: arguments.unit,
         proa,
         append: arguments.append,
-        once: arguments.once,
+        is_strict: arguments.once,
     })
 }
 

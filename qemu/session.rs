@@ -3,7 +3,7 @@
 use crate::{place, prompt, signals};
 use proa_qemu::{
     Accel, Cluster, Fleet, Image, Outside,
-    dashboard::Dashboard,
+    dashboard::{Dashboard, OVERRIDES},
     disk, fleet,
     machine::{CONTAINERS_MEMORY_MIB, UNIT_PORT},
     page, registry,
@@ -30,7 +30,7 @@ const RUNNING_WITHIN: Duration = Duration::from_secs(90);
 const NAME_SERVER: &str = "ip=10.0.2.15::10.0.2.2:255.255.255.0::eth1:off:10.0.2.3";
 
 /// This host's loopback address, as the machines see it.
-const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 
 /// How long a Compose application may take to deploy, including its image pulls under emulation.
 const DEPLOYED_WITHIN: Duration = Duration::from_secs(900);
@@ -53,12 +53,25 @@ pub struct Wanted {
     pub proa: PathBuf,
     /// Words to add to the kernel command line.
     pub append: String,
-    /// Whether to end after the show.
-    pub once: bool,
+    /// Whether an application that does not run is an error.
+    pub is_strict: bool,
 }
 
+/// A cluster on which the application has been deployed.
+pub struct Running<'a> {
+    /// Its client.
+    pub fleet: &'a Fleet,
+    /// The directory with its context.
+    pub dir: &'a Path,
+    /// The port on this host that leads to the application.
+    pub port: u16,
+}
+
+/// The step after the deployment. The cluster stops when it returns.
+pub type Then<'a> = &'a dyn Fn(&mut Cluster, &Running<'_>) -> Result<(), Stopped>;
+
 /// Why a wait ended without what was waited for.
-enum Stopped {
+pub enum Stopped {
     Interrupted,
     Failed(Box<dyn Error>),
 }
@@ -69,11 +82,11 @@ impl<E: Into<Box<dyn Error>>> From<E> for Stopped {
     }
 }
 
-/// Boots the cluster, runs the unit, shows both, and stays until the user ends it.
+/// Boots the cluster, runs the unit, shows both, and calls `then`.
 ///
 /// # Errors
 /// Whatever kept the cluster from running, with the last lines of a console.
-pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
+pub fn run(wanted: &Wanted, then: Then<'_>) -> Result<ExitCode, Box<dyn Error>> {
     signals::note_them();
     let dir = place::folder_of_the_run()?;
     let accel = Accel::find(&wanted.image, dir.path())?;
@@ -97,7 +110,7 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
     let mut cluster = Cluster::new(&image, accel, size, &words, Outside::Host, dir.path())?;
     cluster.machines.iter_mut().for_each(|machine| machine.give_memory(CONTAINERS_MEMORY_MIB));
     cluster.close(&wanted.proa, dir.path())?;
-    match show(wanted, &mut cluster, dir.path()) {
+    match show(wanted, &mut cluster, dir.path(), then) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(Stopped::Interrupted) => Ok(ExitCode::from(INTERRUPTED)),
         Err(Stopped::Failed(error)) => {
@@ -107,7 +120,7 @@ pub fn run(wanted: &Wanted) -> Result<ExitCode, Box<dyn Error>> {
     }
 }
 
-fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stopped> {
+fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path, then: Then<'_>) -> Result<(), Stopped> {
     let start = Instant::now();
     println!("booting {} machines from one image", wanted.machines);
     cluster.power_on()?;
@@ -137,14 +150,14 @@ fn show(wanted: &Wanted, cluster: &mut Cluster, dir: &Path) -> Result<(), Stoppe
         (page::open(ports)?, start_unit(&fleet, cluster, &wanted.unit)?)
     };
     if let Some(problem) = problem {
-        if wanted.once {
+        if wanted.is_strict {
             return Err(problem.into());
         }
         println!("\n{problem}; the cluster keeps running so that you can inspect it");
     }
     let dashboard = Dashboard::start(&wanted.proa, cluster, dir)?;
     println!("\nDashboard: {}", dashboard.url);
-    if wanted.once { Ok(()) } else { stay(wanted, cluster, &fleet, dir, port) }
+    then(cluster, &Running { fleet: &fleet, dir, port })
 }
 
 /// Deploys a Compose file. Returns the problem if the application does not run.
@@ -169,7 +182,7 @@ fn deploy_application(
 }
 
 /// Prints the demo's page through the floating IP. Returns the problem if it shows no counter.
-fn show_demo_page(cluster: &mut Cluster, port: u16) -> Result<Option<String>, Stopped> {
+pub fn show_demo_page(cluster: &mut Cluster, port: u16) -> Result<Option<String>, Stopped> {
     let has_counter = |page: &String| {
         page.split_once("Visits: ").is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()))
     };
@@ -237,7 +250,7 @@ fn wait_for_unit(fleet: &Fleet, cluster: &mut Cluster, name: &str) -> Result<boo
 }
 
 /// Repeats `attempt` until it has a result or the timeout expires.
-fn poll<T>(
+pub fn poll<T>(
     cluster: &mut Cluster,
     timeout: Duration,
     mut attempt: impl FnMut() -> Option<T>,
@@ -258,12 +271,15 @@ fn look_again(cluster: &mut Cluster) -> Result<(), Stopped> {
     {
         return Err(format!("{machine} exited unexpectedly").into());
     }
+    if let Some(machine) = cluster.machines.iter().find(|it| it.serial_text().contains("Kernel panic")) {
+        return Err(format!("{} has had a kernel panic", machine.name()).into());
+    }
     if signals::pause(LOOK) { Ok(()) } else { Err(Stopped::Interrupted) }
 }
 
 /// Hands the cluster to the user.
-fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path, port: u16) -> Result<(), Stopped> {
-    let proa = place::as_typed(&wanted.proa);
+pub fn stay(cluster: &mut Cluster, &Running { fleet, dir, port }: &Running<'_>) -> Result<(), Stopped> {
+    let proa = place::as_typed(&fleet.proa);
     println!("\nPort 8080 of the cluster is available at http://127.0.0.1:{port}/");
     println!("To see a failover, kill a machine:");
     // Without an answer the cluster stays up all the same, to be looked at.
@@ -288,22 +304,13 @@ fn stay(wanted: &Wanted, cluster: &Cluster, fleet: &Fleet, dir: &Path, port: u16
         "This shell is also set up with all commands and their completion. Type `exit` to stop the \
          cluster.\n"
     );
-    let proa = fs::canonicalize(&wanted.proa)?;
+    let proa = fs::canonicalize(&fleet.proa)?;
     let environment = [
         ("PROA_CONFIG_DIR", dir.display().to_string()),
         ("PROA_DEMO", std::path::absolute(place::demo())?.display().to_string()),
         ("PROA_KEY_FILE", dir.join("key").display().to_string()),
     ];
-    // These would take precedence over the demo's context, and might lead to a real cluster.
-    let inherited = [
-        "PROA_CONTEXT",
-        "PROA_IDENTITY",
-        "FLEETCTL_ENDPOINT",
-        "ETCDCTL_ENDPOINTS",
-        "LOCKSMITHCTL_ENDPOINT",
-        "OMAHACTL_ENDPOINT",
-    ];
-    let environment = [&environment[..], &inherited.map(|name| (name, String::new()))].concat();
+    let environment = [&environment[..], &OVERRIDES.map(|name| (name, String::new()))].concat();
     Ok(prompt::run(&proa, &environment, dir)?)
 }
 
@@ -313,7 +320,9 @@ fn print_consoles(cluster: &Cluster) {
         let text = machine.serial_text();
         let lines: Vec<_> = text.lines().collect();
         eprintln!("--- the last lines of {}'s console", machine.name());
-        for line in &lines[lines.len().saturating_sub(15)..] {
+        // The cause of a panic precedes its stack trace and the next boot.
+        let end = lines.iter().position(|it| it.contains("Kernel panic")).map_or(lines.len(), |it| it + 1);
+        for line in &lines[end.saturating_sub(15)..end] {
             eprintln!("{}", line.trim_end());
         }
     }

@@ -52,6 +52,19 @@ pub enum Error {
          please report this bug"
     )]
     Unsound(String),
+    /// A script or a program has failed, and has printed why.
+    #[error("{} failed with {}", .0.display(), .1)]
+    Program(PathBuf, std::process::ExitStatus),
+    /// A rebuilt release does not work.
+    #[error("{version} was not published and is kept in {}, because its check in QEMU failed", directory.display())]
+    Check {
+        /// The release.
+        version: String,
+        /// The directory of its files.
+        directory: PathBuf,
+        /// The failed step.
+        source: Box<Error>,
+    },
     /// The compressor failed, which it does only without memory.
     #[error("compressing")]
     Compress(#[source] io::Error),

@@ -17,7 +17,7 @@ pub struct Feed {
     /// the key directory; the root key is not needed
     #[argh(option, arg_name = "dir")]
     keys: PathBuf,
-    /// add the release in this directory, which has release.json and its payloads
+    /// add the release in this directory, which has release.json, its payloads and any downloads from make dist
     #[argh(option, arg_name = "dir")]
     add: Option<PathBuf>,
     /// channel of the added release (default stable)
@@ -43,6 +43,14 @@ pub struct Feed {
     expires_days: u16,
 }
 
+/// The value of `--expires-days` in seconds.
+pub fn lifetime_s(expires_days: u16) -> Result<u64, Error> {
+    match expires_days {
+        0 => Err(Error::Argument("--expires-days 0: expected at least 1".into())),
+        days => Ok(u64::from(days) * 86_400),
+    }
+}
+
 impl Feed {
     pub fn run(self) -> Result<(), Error> {
         let Self { directory, keys, add, channel, architecture, security, fix, file, withdraw, expires_days } =
@@ -53,9 +61,6 @@ impl Feed {
                 "--channel, --architecture, --security, --fix and --file need --add".into(),
             ));
         }
-        if expires_days == 0 {
-            return Err(Error::Argument("--expires-days 0: expected at least 1".into()));
-        }
         let split = |text: &String| match text.split_once('=') {
             Some((role, path)) => Ok((role.to_owned(), path.into())),
             None => Err(Error::Argument(format!("--file {text}: expected ROLE=FILE"))),
@@ -64,12 +69,12 @@ impl Feed {
         let add = add.map(|directory| Addition {
             directory,
             channel: channel.unwrap_or_else(|| "stable".into()),
-            architecture: architecture.unwrap_or_else(|| "x86_64".into()),
+            architecture: architecture.unwrap_or_else(|| proa_release::ARCHITECTURE.into()),
             is_security: security,
             fixes: fix,
             files,
         });
-        let (now_unix_s, lifetime_s) = (proa_base::utc::now_unix_s(), u64::from(expires_days) * 86_400);
+        let (now_unix_s, lifetime_s) = (proa_base::utc::now_unix_s(), lifetime_s(expires_days)?);
         let feed = feed::write(&directory, &keys, &Changes { add, withdraw, now_unix_s, lifetime_s })?;
         print!("{}", inspect::feed(&feed));
         Ok(())

@@ -1,11 +1,12 @@
 //! `proa-release`: makes releases, on the machine that publishes them.
 
 mod feed_command;
+mod rebuild_command;
 
 use argh::{ArgsInfo, FromArgs};
 use proa_base::cli;
 use proa_release::{
-    disk,
+    ARCHITECTURE, bases, disk,
     error::{Error, file},
     inspect, key_folder, keys, metadata, payload, sbom, seal,
 };
@@ -22,15 +23,18 @@ use std::{
 const ANY_VERSION: &str = "0";
 
 const EXAMPLES: &[&str] = &[
+    "proa-release bases --keys keys public build/releases",
     "proa-release disk --boot 1+64 --slot-a 65+192 --slot-b 257+192 --state 449+512 proa.img",
     "proa-release feed --keys keys --add build/dist --security --fix openssl public",
     "proa-release inspect release.json",
     "proa-release keygen keys",
+    "proa-release linked build/linked",
     "proa-release metadata --app ID --version 1.1.0 --slot slot --payload full --key keys/release.pk8 -o release.json",
     "proa-release payload --new slot --rsa-key keys/payload-key.pem -o full",
+    "proa-release rebuild --keys keys public",
     "proa-release renew --root-key /media/usb/root.pk8 keys",
     "proa-release rotate --trusted keys.json --key old.pk8 --new-key new.pk8 --key-set next.json -o signed.json",
-    "proa-release sbom --root build/root --debian DIR --version 1.1.0 -o sbom.spdx.json",
+    "proa-release sbom --root build/root --debian DIR --linked build/linked --version 1.1.0 -o sbom.spdx.json",
     "proa-release seal --version 1.1.0 slot",
     "proa-release sign-image --key release.pk8 --trusted keys.json --disk-bytes 1042284544 -o proa.img.sig proa.img.zst",
 ];
@@ -45,17 +49,35 @@ struct Arguments {
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand)]
 enum Command {
+    Bases(Bases),
     Disk(Disk),
     Feed(feed_command::Feed),
     Inspect(Inspect),
     Keygen(Keygen),
+    Linked(Linked),
     Metadata(Metadata),
     Payload(Payload),
+    Rebuild(rebuild_command::Rebuild),
     Renew(Renew),
     Rotate(Rotate),
     Sbom(Sbom),
     Seal(Seal),
     SignImage(SignImage),
+}
+
+/// Restore the slots of a feed's recent releases, so that the next release gets deltas from them.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "bases")]
+struct Bases {
+    /// the feed's directory
+    #[argh(positional)]
+    feed: PathBuf,
+    /// the directory of the releases
+    #[argh(positional)]
+    releases: PathBuf,
+    /// the key directory
+    #[argh(option, arg_name = "dir")]
+    keys: PathBuf,
 }
 
 /// Sign a compressed disk image for the unattended installer.
@@ -230,7 +252,16 @@ struct Rotate {
     output: PathBuf,
 }
 
-/// Generate the SBOM of an image, or install its license texts. The image build runs this in the repository.
+/// Save the components that are compiled into the binary, for the SBOM. The image build runs this in the repository.
+#[derive(FromArgs, ArgsInfo)]
+#[argh(subcommand, name = "linked")]
+struct Linked {
+    /// the output directory
+    #[argh(positional)]
+    directory: PathBuf,
+}
+
+/// Generate the SBOM of an image, or install its license texts. The image build runs this.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "sbom")]
 struct Sbom {
@@ -240,9 +271,9 @@ struct Sbom {
     /// directory of the unpacked Debian packages
     #[argh(option)]
     debian: PathBuf,
-    /// accepted for compatibility; the kernel is one of the Debian packages
-    #[argh(option, long = "kernel")]
-    _kernel: Option<PathBuf>,
+    /// directory that the command linked has written
+    #[argh(option)]
+    linked: PathBuf,
     /// version of the image
     #[argh(option)]
     version: String,
@@ -282,6 +313,9 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> Result<(), Error> {
     match command {
+        Command::Bases(Bases { feed, releases, keys }) => {
+            bases::restore(&feed, &keys, ARCHITECTURE, &releases)?
+        }
         Command::Disk(Disk { path, boot, slot_a, slot_b, state, bootable }) => {
             disk::write(&path, &disk::Parts { boot, slot_a, slot_b, state, is_bootable: bootable })?;
         }
@@ -296,6 +330,8 @@ fn run(command: Command) -> Result<(), Error> {
             println!("machines installed with other keys refuse the releases that these sign");
             println!("back up the directory, and keep {} offline", key_folder::ROOT_KEY);
         }
+        Command::Linked(arguments) => sbom::linked::save(&arguments.directory)?,
+        Command::Rebuild(arguments) => arguments.run()?,
         Command::Metadata(arguments) => metadata(arguments)?,
         Command::Payload(arguments) => payload(&arguments)?,
         Command::Renew(Renew { path, root_key, new_root_key, new_payload_key }) => {
@@ -367,8 +403,8 @@ fn rotate(arguments: &Rotate) -> Result<(), Error> {
 }
 
 fn sbom(arguments: &Sbom) -> Result<(), Error> {
-    let Sbom { root, debian, version, install_licenses, created, output, .. } = arguments;
-    let build = sbom::Build { root, debian, version };
+    let Sbom { root, debian, linked, version, install_licenses, created, output } = arguments;
+    let build = sbom::Build { root, debian, linked, version };
     if *install_licenses {
         build.install_licenses()?;
     }

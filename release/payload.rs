@@ -78,7 +78,7 @@ pub fn make(new: &Slot, old: Option<&Slot>, key: &PayloadKey, level: i32) -> Res
 /// that nobody can use must not be found out by those who downloaded it.
 fn check(payload: &[u8], new: &Slot, old: Option<&Slot>) -> Result<(), String> {
     let head = head_bytes(payload).ok_or("the header is missing")?;
-    let (head, mut data) = payload.split_at(head);
+    let head = &payload[..head];
     let expected = Expected {
         size_bytes: payload.len() as u64,
         sha256: Sha256::of(payload),
@@ -88,22 +88,36 @@ fn check(payload: &[u8], new: &Slot, old: Option<&Slot>) -> Result<(), String> {
         slot_bytes: verity::sealed_bytes(new.superblock.data_blocks),
         source_bytes: old.map(|old| old.superblock.offset()),
     };
-    let manifest = Manifest::read(head, &expected).map_err(|fault| fault.to_string())?;
-    let old = old.map_or(&[][..], |old| &old.data);
+    match apply(payload, &expected, old.map_or(&[][..], |old| &old.data))? == new.data {
+        true => Ok(()),
+        false => Err("its steps produce different data".to_owned()),
+    }
+}
+
+/// The file system that a payload produces from `old`, which is empty for a full payload.
+///
+/// # Errors
+/// The payload is not the expected one.
+pub fn apply(payload: &[u8], expected: &Expected, old: &[u8]) -> Result<Vec<u8>, String> {
+    let parts = payload.split_at_checked(expected.head_bytes as usize);
+    let (head, mut data) =
+        parts.filter(|_| Sha256::of(payload) == expected.sha256).ok_or("does not match its release")?;
+    let manifest = Manifest::read(head, expected).map_err(|fault| fault.to_string())?;
     let mut source = |offset: u64, into: &mut [u8]| {
         into.copy_from_slice(&old[offset as usize..][..into.len()]);
         Ok(())
     };
+    let mut new = Vec::new();
     for (index, operation) in manifest.operations.iter().enumerate() {
         let (now, later) = data.split_at(operation.data_bytes);
         data = later;
         let made =
             render(operation, now, &mut source).map_err(|failure| format!("step {index}: {failure}"))?;
-        if made != new.data[operation.target_offset as usize..][..operation.target_bytes] {
-            return Err(format!("step {index} produces different data"));
-        }
+        let start = operation.target_offset as usize;
+        new.resize(new.len().max(start + made.len()), 0);
+        new[start..][..made.len()].copy_from_slice(&made);
     }
-    Ok(())
+    Ok(new)
 }
 
 /// How many bytes of a payload its header and manifest are; `None` when it has none.

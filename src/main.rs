@@ -1,11 +1,10 @@
 //! The one binary: argv\[0\] names the command.
 
-mod cluster;
 mod links;
 #[cfg(target_os = "linux")]
 mod names;
 
-use proa_applets::APPLETS;
+use proa_applets::{APPLETS, cluster};
 use std::{env, os::unix::fs::symlink, path::Path, process::ExitCode};
 
 /// What shells answer for a command that does not exist.
@@ -27,7 +26,7 @@ fn main() -> ExitCode {
         };
     }
     if first == cluster::NAME {
-        return cluster::start(args);
+        return cluster::start(args.collect());
     }
     match proa_applets::find(&first) {
         Some(applet) => proa_applets::start(applet, args.collect()),

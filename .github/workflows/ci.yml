@@ -78,13 +78,17 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     environment: release
+    concurrency:
+      group: feed
+    permissions:
+      contents: write
     container:
       image: debian:13
       # mmdebstrap creates a mount namespace.
       options: --privileged --init
     env:
       PROA_KEYS: /tmp/keys
-      PROA_FEED: ${{ vars.PROA_FEED }}
+      PROA_PUBLIC: /tmp/public
       DEBFULLNAME: ${{ vars.DEBFULLNAME }}
       DEBEMAIL: ${{ vars.DEBEMAIL }}
     steps:
@@ -98,6 +102,13 @@ jobs:
           mkdir -m 700 "$PROA_KEYS"
           base64 -d <<<"$PROA_KEYS_TAR" | tar -xz -C "$PROA_KEYS"
           test -f "$PROA_KEYS/keys.json"
+      - name: Download the feed
+        if: vars.PROA_FEED_RELEASE != ''
+        env: &release
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          PROA_FEED_RELEASE: ${{ vars.PROA_FEED_RELEASE }}
+        run: apt-get install -y --no-install-recommends gh && buildroot/github-feed.sh download "$PROA_PUBLIC"
       # This fails unless the tag names the version in Cargo.toml, or a revision of it.
       - run: PROA_VERSION=${GITHUB_REF_NAME#v} make dist
       - uses: actions/upload-artifact@v4
@@ -106,3 +117,9 @@ jobs:
           path: build/dist
           compression-level: 0
           if-no-files-found: error
+      - name: Add the release to the feed
+        if: vars.PROA_FEED_RELEASE != ''
+        env: *release
+        run: |
+          target/x86_64-unknown-linux-gnu/release/proa-release feed --keys "$PROA_KEYS" --add build/dist "$PROA_PUBLIC"
+          buildroot/github-feed.sh upload "$PROA_PUBLIC"

@@ -65,7 +65,7 @@ pub fn usage() -> Usage {
         },
         Usage {
             notes: vec![
-                "This command is included in the package. Run proa cluster --help for its flags.".to_owned(),
+                "Without the package, it downloads a release from a feed. Run proa cluster --help for its flags.".to_owned(),
             ],
             ..Usage::new("cluster", "Boot a demo cluster in QEMU on this computer.")
         },

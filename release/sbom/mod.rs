@@ -3,6 +3,7 @@
 pub mod crates;
 mod debian;
 mod document;
+pub mod linked;
 mod owners;
 
 use std::{
@@ -21,7 +22,7 @@ const PROA: &str = "proa";
 const KERNEL: &str = "linux";
 
 /// One piece of software in the image.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Component {
     /// Name, as its distributor spells it.
     pub name: String,
@@ -43,12 +44,14 @@ pub struct Component {
     pub texts: BTreeMap<String, PathBuf>,
 }
 
-/// The inputs of an image build. The working directory must be the repository.
+/// The inputs of an image build. The working directory must have `buildroot` and `LICENSE`.
 pub struct Build<'a> {
     /// The root file system.
     pub root: &'a Path,
     /// The unpacked Debian packages, from `buildroot/debian.sh`.
     pub debian: &'a Path,
+    /// The directory from [`linked::save`].
+    pub linked: &'a Path,
     /// Version of the image.
     pub version: &'a str,
 }
@@ -79,8 +82,7 @@ impl Build<'_> {
         };
         let mut all = vec![proa];
         all.extend(packages.into_iter().map(|package| package.component).filter(is_shipped));
-        all.extend(debian::static_libraries()?);
-        all.extend(crates::linked()?);
+        all.extend(linked::read(self.linked)?);
         Ok(Inventory { components: all.into_iter().map(|it| (it.id.clone(), it)).collect(), files })
     }
 

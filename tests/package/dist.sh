@@ -9,6 +9,7 @@ if [ "${1:-}" != isolated ]; then
     # Drops the settings of the calling make, and the user's proxy and Git configuration.
     exec env -i PATH="$PATH" TMPDIR="${TMPDIR:-/tmp}" LC_ALL=C tests/package/dist.sh isolated
 fi
+. tests/package/check.sh
 . tests/package/manual.sh
 
 typed_outdated=$(block 'make outdated' docs/updates.md)
@@ -16,17 +17,6 @@ typed_dist=$(block 'make dist' docs/updates.md)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export HOME=$work PROA_CACHE=$work/cache APT_CONFIG=$work/apt.conf GIT_CONFIG_NOSYSTEM=1
-
-fail() { echo "FAILED: $*" >&2; exit 1; }
-
-# check NAME STATUS PATTERN COMMAND...: the command exits with STATUS, and its whole `output` matches PATTERN.
-check() {
-    local status=0
-    output=$("${@:4}" 2>&1) || status=$?
-    # shellcheck disable=SC2053 # it is a pattern
-    [[ $status == "$2" && $output == $3 ]] || fail "$1: expected status $2 and"$'\n'"$3"$'\n'"but got $status and"$'\n'"$output"
-    echo "ok: $1"
-}
 
 # refused NAME PATTERN [VARIABLE=VALUE...]: `make dist` prints this one error, and builds nothing.
 refused() {
@@ -206,7 +196,7 @@ rename_cached_list() {
 
 # check_files VERSION: build/dist has exactly the files of this release, and a checksum for each.
 check_files() {
-    local files="boot.ipxe initrd install.cpio packages.list proa-$1.payload proa.deb proa.img.zst proa.iso"
+    local files="boot.ipxe initrd install.cpio packages.list proa proa-$1.payload proa.deb proa.img.zst proa.iso"
     files+=" proa.qcow2 proa.tar.zst release.json sbom.spdx.json vmlinuz"
     check "the files of $1" 0 "SHA256SUMS $files" sh -c 'cd build/dist && echo *'
     check "the checksums of $1" 0 "${files// /: OK$'\n'}: OK" env -C build/dist sha256sum --check SHA256SUMS

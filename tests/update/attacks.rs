@@ -111,6 +111,44 @@ fn a_key_that_was_replaced_signs_nothing_any_more() {
 }
 
 #[test]
+fn keys_of_0_2_get_a_root_key_through_an_update_and_then_cannot_change_the_set() {
+    use proa_release::{key_folder, keys, metadata};
+    use proa_update_model::metadata::{Envelope, KeySet};
+
+    let field = field();
+    let at = |name: &str| field.publisher.folder.join(name);
+    let first = metadata::read_key_set(&at("keys.json")).unwrap();
+    let first = KeySet { root_keys: Vec::new(), payload_key: None, ..first };
+    for path in [at("keys.json"), field.machine.folder.join("keys.json")] {
+        std::fs::write(path, first.render()).unwrap();
+    }
+    let renewal = key_folder::Renewal { new_root_key: Some(at("offline")), ..Default::default() };
+    let second = key_folder::renew(&field.publisher.folder, &renewal).unwrap();
+    let daily = || keys::release_key(&at("release.pk8")).unwrap();
+    let thiefs = || keys::release_key(&at("release-0001.pk8")).unwrap();
+    let link = metadata::read_envelope(&at("keys-0002.json")).unwrap();
+    let (_, forged) =
+        metadata::rotate(&KeySet { root_keys: Vec::new(), ..second }, &[daily()], &[thiefs()], 1).unwrap();
+    let forged = Envelope::parse(forged.as_bytes()).unwrap();
+    let signed = |key, keys| {
+        let body = Envelope::parse(&field.good.metadata).unwrap().signed;
+        let mut envelope = Envelope { keys, ..Envelope::new(body) };
+        let public = proa_update_model::metadata::ReleaseKey(keys::public(&key).try_into().unwrap());
+        envelope.add_signature(&public, key.sign(&envelope.signed).as_ref());
+        Release { metadata: envelope.render().unwrap().into_bytes(), ..field.good.clone() }
+    };
+    let server = Server::honest(signed(daily(), vec![link.clone()]));
+    let mut engine = field.machine.start(&server, &[]);
+    engine.wait_for("the update", |_| field.machine.is_updated());
+    engine.kill();
+    field.offering(
+        "a thief's key set",
+        signed(thiefs(), vec![link, forged]),
+        "only the root key may change the keys",
+    );
+}
+
+#[test]
 fn adopted_keys_replace_those_of_the_image() {
     let field = field();
     let other = Publisher::new(&field.machine.folder.join("other"));

@@ -8,6 +8,7 @@ use std::{
 };
 
 use proa_update_disk::Disk;
+use proa_update_download::http::Http;
 use proa_update_model::{
     boot_record::BootRecord,
     engine::{self, Event, State, Target},
@@ -27,7 +28,6 @@ use crate::{
     boot::failure_json,
     bus::{self, Command, Status},
     error::{Error, file},
-    http::Http,
     install::{self, Matched, Sealed, Slot},
     medium::DiskFile,
     offer::Offer,
@@ -119,7 +119,7 @@ impl Updater {
             .map_err(|error| Error::Content { path: "update.endpoints".into(), wrong: error.to_string() })?;
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let kept = read_kept(&config);
-        let http = Http::new(config.ca_file.as_deref(), config.proxies.clone(), config.stall_after);
+        let http = config.http();
         Ok(Self {
             config,
             record,
@@ -179,7 +179,7 @@ impl Updater {
         if self.kept.aleph_version.is_empty() {
             self.kept.aleph_version.clone_from(&self.record.version);
         }
-        self.kept.name(&self.record.root_hash, &self.record.version);
+        self.kept.name(&self.record.root_hash, &self.record.version, &self.record.root_hash);
         let running = proa_base::cluster_version::ClusterVersion::current();
         self.kept.cluster_versions.insert(self.record.root_hash.to_string(), running);
         self.show(&State::Idle);

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use proa_update_download::http::Http;
 use proa_update_model::{
     kept::Kept,
     payload::{Checkpoint, Event, Fault, Reader, rsa::PublicKey},
@@ -13,7 +14,6 @@ use proa_update_model::{
 
 use crate::{
     error::Error,
-    http::Http,
     install::Slot,
     medium::Medium,
     offer::Offer,

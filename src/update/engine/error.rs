@@ -12,7 +12,7 @@ use proa_update_model::{
     verity,
 };
 
-use crate::http::HttpError;
+use proa_update_download::http::HttpError;
 
 /// Why an update does not go on, or the updater does not start.
 #[derive(Debug, thiserror::Error)]

@@ -16,7 +16,6 @@ pub mod download;
 mod encryption;
 pub mod error;
 pub mod feed;
-pub mod http;
 pub mod install;
 pub mod locksmith;
 pub mod medium;

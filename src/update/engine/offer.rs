@@ -4,6 +4,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proa_transport::tls::{Pass, request_signature};
+use proa_update_download::http::{Http, Url};
 use proa_update_model::boot_record::BootRecord;
 use proa_update_model::error_code::ErrorCode;
 use proa_update_model::follow::AdoptedKeys;
@@ -18,7 +19,6 @@ use proa_update_model::rollout::membership::{CHALLENGE_HEADER, Challenge};
 use proa_update_model::version::Version;
 
 use crate::error::{Error, file};
-use crate::http::{Http, Url};
 use crate::{settings::Config, state};
 
 /// The file in the state directory in which proad passes on the [`AdoptedKeys`].

@@ -8,6 +8,7 @@ use proa_base::{cmdline, duration};
 use proa_etcd_client::{Client, Timeouts};
 use proa_transport::tls::{Pass, TlsFiles};
 use proa_transport::web::Proxies;
+use proa_update_download::http::{self, Http, Url};
 use proa_update_model::reboot::window::Window;
 
 use crate::conf::conf_pairs;
@@ -187,7 +188,7 @@ fn server(value: &str) -> Result<(), String> {
     if matches!(value, "" | "disabled") {
         return Ok(());
     }
-    crate::http::Url::parse(value).map(drop).map_err(|error| error.to_string())
+    Url::parse(value).map(drop).map_err(|error| error.to_string())
 }
 
 fn proxy(value: &str) -> Result<(), String> {
@@ -303,7 +304,7 @@ impl Endpoints {
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The Omaha server; `None` when it is never asked.
-    pub server: Option<crate::http::Url>,
+    pub server: Option<Url>,
     /// The group or channel.
     pub group: String,
     /// The application's id, as it was written.
@@ -359,6 +360,17 @@ pub struct Config {
 pub struct NoPair;
 
 impl Config {
+    /// An HTTP client with the updater's CAs and proxy.
+    pub fn http(&self) -> Http {
+        Http::new(http::Options {
+            ca_file: self.ca_file.clone(),
+            ca_setting: "update.ca-file",
+            proxies: self.proxies.clone(),
+            stall_after: self.stall_after,
+            on_progress: crate::watchdog::progress_after,
+        })
+    }
+
     /// As [`settle`] has the settings.
     ///
     /// # Errors
@@ -387,7 +399,7 @@ impl Config {
         let endpoints = endpoints(settings, &mut refused);
         let permit = Permit::new(settings, &endpoints, &refused);
         Self {
-            server: server.map(|server| crate::http::Url::parse(server).expect("checked by server")),
+            server: server.map(|server| Url::parse(server).expect("checked by server")),
             group: text("group"),
             app_id: text("app-id"),
             is_poll_interval_default: settings.source("poll-interval") == Source::Default,

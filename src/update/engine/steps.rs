@@ -306,7 +306,7 @@ impl Updater {
         };
         // First who it is, then the flags: a boot must never meet an unknown slot.
         self.kept.installed = Some(installed.clone());
-        self.kept.name(&target.root_hash, &target.version);
+        self.kept.name(&target.root_hash, &target.version, &self.record.root_hash);
         self.keep()?;
         install::activate(&*self.medium, &self.disk, &sealed)?;
         self.note_active(installed);

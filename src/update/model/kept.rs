@@ -173,11 +173,12 @@ impl Kept {
         self.reports.drain(..surplus);
     }
 
-    /// Remembers which version a root hash is.
-    pub fn name(&mut self, root_hash: &Sha256, version: &str) {
+    /// Remembers which version a root hash is. The `running` one is never forgotten for it: a rollback needs it.
+    pub fn name(&mut self, root_hash: &Sha256, version: &str, running: &Sha256) {
         self.versions.insert(root_hash.to_string(), version.to_owned());
+        let slots = [root_hash.to_string(), running.to_string()];
         while self.versions.len() > VERSIONS_MAX {
-            let other = self.versions.keys().find(|key| **key != root_hash.to_string()).cloned();
+            let other = self.versions.keys().find(|key| !slots.contains(key)).cloned();
             other.map(|key| self.versions.remove(&key));
         }
         self.cluster_versions.retain(|key, _| self.versions.contains_key(key));
@@ -197,7 +198,9 @@ mod tests {
                 reason: "\u{1}".repeat(60_000),
                 ..Event::default()
             });
-            kept.name(&Sha256::of(&number.to_le_bytes()), "1.0.0");
+            let [new, running] = [number, number.saturating_sub(1)].map(|it| Sha256::of(&it.to_le_bytes()));
+            kept.name(&new, "1.0.0", &running);
+            assert!(kept.versions.contains_key(&running.to_string()), "update {number}");
         }
         assert_eq!((kept.reports.len(), kept.versions.len()), (REPORTS_MAX, VERSIONS_MAX));
         assert_eq!(Event::from(&kept.reports[15]).error_code, Some(39));

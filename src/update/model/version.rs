@@ -43,6 +43,26 @@ impl Version {
     pub fn as_str(&self) -> &str {
         &self.text
     }
+
+    /// The version of a rebuild: the next fourth number, or for a pre-release the next `.rev.N`. It stays below
+    /// the versions that follow this one in the source code.
+    ///
+    /// # Errors
+    /// The result is too long.
+    pub fn next_revision(&self) -> Result<Self, BadVersion> {
+        let text = cut(&self.text, '+').0;
+        if self.pre.is_empty() {
+            let mut numbers = self.numbers.to_vec();
+            numbers.resize(numbers.len().max(4), 0);
+            let last = numbers.len() - 1;
+            numbers[last] = numbers[last].checked_add(1).ok_or_else(|| BadVersion(text.to_owned()))?;
+            return Vec::from_iter(numbers.iter().map(u64::to_string)).join(".").parse();
+        }
+        let revised =
+            text.rsplit_once(".rev.").and_then(|(base, it)| Some((base, number(it)?.checked_add(1)?)));
+        let (base, revision) = revised.unwrap_or((text, 1));
+        format!("{base}.rev.{revision}").parse()
+    }
 }
 
 /// Whether two texts are one version, `1.0` and `1.0.0+build` alike.
@@ -139,6 +159,24 @@ impl fmt::Display for Version {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_revision_comes_before_the_next_version_of_the_source() {
+        #[rustfmt::skip]
+        let rows = [
+            ("0.3.0",            "0.3.0.1",           "0.3.1"),
+            ("0.3.0.9+build",    "0.3.0.10",          "0.3.1-dev"),
+            ("7",                "7.0.0.1",           "7.1"),
+            ("1.0.0-rc.1",       "1.0.0-rc.1.rev.1",  "1.0.0-rc.2"),
+            ("0.3.0-dev.rev.9",  "0.3.0-dev.rev.10",  "0.3.0"),
+        ];
+        for (last, want, later) in rows {
+            let [last, later]: [Version; 2] = [last, later].map(|it| it.parse().expect("a version"));
+            let next = last.next_revision().expect("a successor");
+            assert_eq!(next.as_str(), want);
+            assert!(last < next && next < later, "{next}");
+        }
+    }
 
     #[test]
     fn versions_are_ordered_as_semver_orders_them() {

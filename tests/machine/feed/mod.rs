@@ -1,6 +1,8 @@
 //! A cluster in namespaces follows a feed on an HTTPS server. Its machines have no slots, so a release has arrived
 //! once the channel points to it and every machine can serve its payload.
 
+mod story;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -92,21 +94,26 @@ impl Publisher {
 
 struct WebServer(Child);
 
+impl WebServer {
+    fn start(directory: &Path, ca: &Ca) -> Self {
+        let (files, mut server) = (ca.sign_hosts(&[GATEWAY], "web", 1), Command::new("python3"));
+        server.arg(fs::canonicalize("tests/machine/feed/server.py").unwrap()).arg(GATEWAY);
+        Self(server.args([files.certificate, files.key]).current_dir(directory).spawn().unwrap())
+    }
+}
+
 impl Drop for WebServer {
     fn drop(&mut self) {
         let _ = (self.0.kill(), self.0.wait());
     }
 }
 
-/// Boots three machines from an "image" with the publisher's keys and feed, with the parameter of `proactl init`.
-fn start() -> Option<(Site, Publisher, WebServer)> {
+/// Boots three machines from an "image" with the publisher's keys and feed, as `proactl init FLAGS` sets them up.
+fn start(flags: &str) -> Option<(Site, Publisher, WebServer)> {
     let mut site = Site::with_registry()?;
     let home = site.operator.home.clone();
     let (publisher, ca) = (Publisher::new(&home), Ca::new(&home, "ca"));
-    let files = ca.sign_hosts(&[GATEWAY], "web", 1);
-    let mut server = Command::new("python3");
-    server.arg(fs::canonicalize("tests/machine/feed/server.py").unwrap()).arg(GATEWAY);
-    let server = WebServer(server.args([files.certificate, files.key]).current_dir(&home).spawn().unwrap());
+    let server = WebServer::start(&home, &ca);
     publisher.publish("2.0", false, 0);
     for number in 1..=3 {
         site.operator.run(&format!(
@@ -117,7 +124,9 @@ fn start() -> Option<(Site, Publisher, WebServer)> {
             ca.path().display()
         ));
     }
-    let initial = site.operator.run("proactl init new >/dev/null; grep -o 'feed[.][a-z=-]*' new/user-data");
+    let initial = site
+        .operator
+        .run(&format!("proactl init new {flags} >/dev/null; grep -o 'feed[.][a-z=-]*' new/user-data || :"));
     site.operator.run("proa-key generate >key.txt");
     let parameters = format!("{LAN} {initial} feed.interval=1s update.ca-file=/usr/share/proa/ca.pem");
     site.boot_three(1, &parameters, Some("key.txt"));
@@ -132,7 +141,7 @@ fn payloads_served(operator: &Operator) -> String {
 
 #[test]
 fn a_new_cluster_follows_its_images_feed_and_refuses_bad_ones() {
-    let Some((site, publisher, _server)) = &start() else { return };
+    let Some((site, publisher, _server)) = &start("") else { return };
     let operator = &site.operator;
     operator.wait_for(STATUS, &["2.0 on stable", "because it has no security fixes", "50 days"]);
     operator.expect_error("proactl doctor", "[old-release]");
@@ -177,7 +186,7 @@ fn a_new_cluster_follows_its_images_feed_and_refuses_bad_ones() {
 /// Each feed lists the security release 2.1. The good one is served last.
 fn bad_feeds_install_nothing(operator: &Operator, publisher: &Publisher) {
     fs::rename(publisher.build("2.1"), operator.home.join("build/dist")).unwrap();
-    let typed = script("docs/publishing.md", "proa-release feed", &[(" public", " next")]);
+    let typed = script("docs/publishing.md", "--security", &[(" public", " next")]);
     let tool = fs::canonicalize(tool().get_program()).unwrap();
     operator.run(&format!("cp -r public next; ln -s '{}' bin/proa-release; {typed}", tool.display()));
     operator.run(
@@ -234,10 +243,12 @@ fn another_publisher_needs_its_fingerprint(Site { operator, machines, .. }: &Sit
 }
 
 #[test]
-fn a_power_cut_of_the_downloading_machine_only_delays_the_release() {
-    let Some((mut site, publisher, _server)) = start() else { return };
+fn an_existing_cluster_follows_on_request_and_a_power_cut_only_delays_the_download() {
+    let Some((mut site, publisher, _server)) = start("--no-follow") else { return };
     site.operator.run("touch stall");
     publisher.publish("2.1", true, 0);
+    site.operator.expect_error("proactl doctor", "[no-update-feed]");
+    site.operator.expect("proactl update follow image --yes", "already trusts these keys");
     let address = site.operator.wait_for("cat stalled", &["10.99.0."]);
     site.machines.iter_mut().find(|it| it.address() == address).unwrap().power_cut();
     site.operator.run("rm stall");

@@ -8,10 +8,11 @@ import pathlib
 import ssl
 import sys
 import time
+from typing import BinaryIO
 
 
 class Handler(http.server.SimpleHTTPRequestHandler):
-    def do_GET(self):
+    def do_GET(self) -> None:
         if "?" in self.path:
             return super().do_GET()
         prefix = pathlib.Path("redirect")
@@ -19,7 +20,7 @@ class Handler(http.server.SimpleHTTPRequestHandler):
         self.send_header("Location", f"{prefix.read_text().strip() if prefix.exists() else ''}{self.path}?s={'0' * 900}")
         self.end_headers()
 
-    def copyfile(self, source, output):
+    def copyfile(self, source: BinaryIO, output: BinaryIO) -> None:
         if ".payload" in self.path and pathlib.Path("stall").exists():
             output.write(source.read(100))
             pathlib.Path("stalled").write_text(self.client_address[0])
@@ -29,7 +30,7 @@ class Handler(http.server.SimpleHTTPRequestHandler):
             print(self.path.split("?")[0], file=served)
         super().copyfile(source, output)
 
-    def log_message(self, *_):
+    def log_message(self, *_: object) -> None:
         pass
 
 

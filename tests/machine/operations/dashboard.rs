@@ -37,14 +37,18 @@ fn the_page_is_live_private_and_shows_markup_as_text() {
     others_read_nothing(operator, &url);
     browser.post("/url", &json!({"url": url}));
     deploy(operator);
-    operator.run("proactl backup create");
+    operator.run("proactl backup create; proactl update follow off --yes");
     browser.wait_for_text("all ready");
     screenshots(operator, browser);
     moved_unit_appears(operator, browser);
     markup_stays_text(operator, browser);
-    for (key, text) in
-        [("5", "Replicas"), ("6", "No release has been published"), ("7", "leader"), ("8", "Findings")]
-    {
+    for (key, text) in [
+        ("5", "Replicas"),
+        ("6", "No release has been published"),
+        ("6", "It is turned off."),
+        ("7", "leader"),
+        ("8", "Findings"),
+    ] {
         browser.press(key);
         browser.wait_for_text(text);
     }

@@ -18,7 +18,8 @@ use proa_machine_api::{About, Error, Result, status::reachable};
 use proa_machine_client::observe;
 use proa_machine_host::peers::connect_locally;
 use proa_machine_host::system::{lock, machine_id};
-use proa_update_engine::feed::{self, Client};
+use proa_update_download::feed::Client;
+use proa_update_engine::feed;
 use proa_update_model::follow::{self, Channel, Subscription, Verdict, update_server};
 use proa_update_model::metadata::feed::{Entry, Feed};
 use proa_update_model::metadata::{ENVELOPE_BYTES_MAX, Payload};
@@ -35,7 +36,7 @@ const LEASE_TTL_S: i64 = 20;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a machine reads the status, to see whether a check is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
-/// The longest interval after a failed check.
+/// The longest interval after a failed check, and while a machine lacks a release and may need another payload.
 const RETRY_INTERVAL: Duration = Duration::from_secs(900);
 /// The fixes of a release in the status, which is part of every view of the cluster.
 const FIXES_MAX: usize = 30;
@@ -53,8 +54,16 @@ pub async fn run(daemon: Arc<Daemon>) {
     }
 }
 
+fn error_prefix() -> String {
+    format!("on {}: ", proa_machine_host::system::read("/proc/sys/kernel/hostname").trim())
+}
+
 fn is_due(status: &FeedStatus, interval: Duration) -> bool {
-    let interval = if status.error.is_some() { interval.min(RETRY_INTERVAL) } else { interval };
+    let is_settled = status.error.is_none() && status.releases.is_empty();
+    let interval = if is_settled { interval } else { interval.min(RETRY_INTERVAL) };
+    // The fault may be this machine's own route or clock, so another one gets to try first.
+    let has_failed_here = status.error.as_ref().is_some_and(|it| it.starts_with(&error_prefix()));
+    let interval = if has_failed_here { interval + interval / 10 } else { interval };
     // A time in the future, from a wrong clock, must not stop the checks.
     status.url.is_some()
         && status.checked_unix_s.is_none_or(|it| it.abs_diff(now_unix_s()) >= interval.as_secs())
@@ -92,7 +101,8 @@ async fn check(daemon: &Daemon, lease_revision: i64) -> Result {
     let (subscription, revision) = read::<Subscription>(daemon, SUBSCRIPTION_KEY).await?;
     let Some(url) = subscription.url.clone() else { return Ok(()) };
     let mut check = Check { daemon, subscription, revision, lease_revision, status: status(daemon).await? };
-    let error = check.run(&url).await.err().map(|it| proa_base::text::printable(&it.message).to_string());
+    let error =
+        check.run(&url).await.err().map(|it| error_prefix() + &proa_base::text::printable(&it.message));
     if let Some(error) = error.as_ref().filter(|_| error != check.status.error) {
         tracing::warn!("cannot follow the update feed: {error}");
     }

@@ -10,7 +10,8 @@ use proa_etcd_client::txn;
 use proa_machine_api::feed::{FeedStatus, Follow, Probe};
 use proa_machine_api::{About, Code, Error, Result};
 use proa_machine_host::system;
-use proa_update_engine::feed::{Client, Document, resolve};
+use proa_update_download::feed::{Client, Document};
+use proa_update_engine::feed::resolve;
 use proa_update_engine::{offer::ADOPTED_KEYS_FILE, settings::Config};
 use proa_update_model::follow::Subscription;
 use proa_update_model::metadata::KeySet;
@@ -74,7 +75,7 @@ pub async fn share_keys(daemon: &Daemon) -> Result {
 
 /// Downloads a feed, and returns the client for its other files.
 async fn download(url: &str) -> Result<(Client, Document)> {
-    let mut client = Client::new(&Config::load(&[])?, url);
+    let mut client = Client::new(Config::load(&[])?.http(), url);
     let document = client.read(None, feed::BYTES_MAX).await?;
     Ok((client, document))
 }

@@ -27,6 +27,22 @@ const FIX_BYTES_MAX: usize = 128;
 /// The tolerated difference between two clocks.
 const CLOCK_SKEW_S: u64 = 3600;
 
+/// The roles of [`Entry::files`].
+pub mod role {
+    /// The package as a tar archive. It has the image, the programs, and the recipe for a rebuild.
+    pub const ARCHIVE: &str = "archive";
+    /// The static binary.
+    pub const CLIENT: &str = "client";
+    /// The compressed disk image.
+    pub const IMAGE: &str = "image";
+    /// The Debian package.
+    pub const PACKAGE: &str = "package";
+    /// The list of the image's Debian packages.
+    pub const PACKAGES: &str = "packages";
+    /// The software bill of materials.
+    pub const SBOM: &str = "sbom";
+}
+
 /// The signed content of a feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename = "proa-feed")]
@@ -45,6 +61,19 @@ pub struct Feed {
     pub keys: KeySet,
     /// The releases of all channels and architectures.
     pub releases: Vec<Entry>,
+    /// The latest withdrawals, so that a rebuild repeats neither their numbers nor their packages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn: Vec<Withdrawal>,
+}
+
+/// A release that its publisher has removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdrawal {
+    /// Its version.
+    #[serde(with = "text")]
+    pub version: Version,
+    /// The hash of its list of packages, if the feed had that file.
+    pub packages: Option<Sha256>,
 }
 
 /// A release on one channel, for one architecture.

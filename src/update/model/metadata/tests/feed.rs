@@ -33,7 +33,15 @@ fn trusted() -> KeySet {
 
 pub fn feed() -> Feed {
     let (issued_unix_s, expires_unix_s, releases) = (100 * DAY, 114 * DAY, vec![entry("0.2.0")]);
-    Feed { app: "{app}".into(), sequence: 7, issued_unix_s, expires_unix_s, keys: trusted(), releases }
+    Feed {
+        app: "{app}".into(),
+        sequence: 7,
+        issued_unix_s,
+        expires_unix_s,
+        keys: trusted(),
+        releases,
+        withdrawn: Vec::new(),
+    }
 }
 
 pub fn signed(feed: &Feed, key: u8, keys: Vec<Envelope>) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! HTTP as the updater speaks it: one request a connection, plainly or with TLS,
 //! no redirects, and a limit on everything that the other side decides.
 
-use std::{fmt, io, path::Path, time::Duration};
+use std::{fmt, io, path::PathBuf, time::Duration};
 
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -13,8 +13,6 @@ use proa_transport::tls::{ClientTls, TlsError, TlsFiles, is_untrusted};
 use proa_transport::web::{BadTarget, Line, Proxies, Target};
 use proa_update_model::payload::MAGIC;
 use tokio::time::{Instant, timeout};
-
-use crate::watchdog;
 
 /// For name, connection and TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -140,13 +138,26 @@ pub enum HttpError {
     },
 }
 
+/// The settings of a client.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The trusted CAs; the system's if there is none.
+    pub ca_file: Option<PathBuf>,
+    /// The setting that names that file, for the error about an untrusted certificate.
+    pub ca_setting: &'static str,
+    /// The proxies.
+    pub proxies: Proxies,
+    /// The time for which a transfer may stay below [`SLOWEST_BYTES_PER_S`].
+    pub stall_after: Duration,
+    /// A callback before each step, with the time that the step may wait on purpose.
+    pub on_progress: fn(Duration),
+}
+
 /// Makes requests.
 #[derive(Clone, Debug)]
 pub struct Http {
-    proxies: Proxies,
+    options: Options,
     tls: Option<ClientTls>,
-    ca_file: Option<std::path::PathBuf>,
-    stall_after: Duration,
 }
 
 /// The first line of what comes with a refusal, for people; nothing where that is a page
@@ -161,30 +172,31 @@ async fn said(body: Incoming) -> String {
 }
 
 impl Http {
-    /// For TLS whose certificates the CAs in `ca_file` vouch for, or the system's.
-    pub fn new(ca_file: Option<&Path>, proxies: Proxies, stall_after: Duration) -> Self {
-        Self { proxies, tls: None, ca_file: ca_file.map(Path::to_owned), stall_after }
+    /// A client that has not connected yet.
+    pub fn new(options: Options) -> Self {
+        Self { options, tls: None }
     }
 
     /// TLS is set up when it is first needed: the system's CAs cost a megabyte.
     fn tls(&mut self) -> Result<&ClientTls, TlsError> {
         if self.tls.is_none() {
-            let files = TlsFiles { trusted_ca: self.ca_file.clone(), ..TlsFiles::default() };
+            let files = TlsFiles { trusted_ca: self.options.ca_file.clone(), ..TlsFiles::default() };
             self.tls = Some(ClientTls::new(files)?);
         }
         Ok(self.tls.as_ref().expect("just made"))
     }
 
     async fn connect(&mut self, url: &Url) -> Result<Line, HttpError> {
+        let ca_setting = self.options.ca_setting;
         let failed = |source: io::Error| {
             let source = match is_untrusted(&source) {
-                true => io::Error::other(format!("{source} (specify trusted CAs with update.ca-file=FILE)")),
+                true => io::Error::other(format!("{source} (specify trusted CAs with {ca_setting}=FILE)")),
                 false => source,
             };
             HttpError::Connect { url: url.to_string(), source }
         };
         let tls = if url.target.url.encrypted { Some(self.tls()?.clone()) } else { None };
-        let connecting = Line::open(&url.target.url, tls.as_ref(), &self.proxies);
+        let connecting = Line::open(&url.target.url, tls.as_ref(), &self.options.proxies);
         match timeout(CONNECT_TIMEOUT, connecting).await {
             Ok(connected) => connected.map_err(|error| failed(error.into())),
             Err(_) => Err(failed(io::ErrorKind::TimedOut.into())),
@@ -197,7 +209,7 @@ impl Http {
         url: &Url,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpError> {
-        watchdog::progress();
+        (self.options.on_progress)(Duration::ZERO);
         let line = self.connect(url).await?;
         let lost = |source| HttpError::Lost { url: url.to_string(), source };
         let exchange = async {
@@ -246,7 +258,7 @@ impl Http {
         let answer = self.send(url, request).await?;
         let is_page = content_type(&answer).to_ascii_lowercase().contains("html");
         let unexpected = unexpected(url, &answer, "an Omaha response".to_owned());
-        let mut body = Download::new(url, answer.into_body(), most as u64, self.stall_after)?;
+        let mut body = Download::new(url, answer.into_body(), most as u64, self)?;
         let mut bytes = Vec::new();
         while let Some(part) = body.next().await? {
             bytes.extend_from_slice(&part);
@@ -290,7 +302,7 @@ impl Http {
         if total.is_some_and(|total| total != size) {
             return Err(unexpected);
         }
-        let mut download = Download::new(url, answer.into_body(), most, self.stall_after)?;
+        let mut download = Download::new(url, answer.into_body(), most, self)?;
         download.skip = skip;
         download.magic = (skip == from).then_some((MAGIC, unexpected));
         Ok(download)
@@ -328,17 +340,14 @@ pub struct Download {
     /// The bytes that the body must continue with, and the error if it does not.
     magic: Option<(&'static [u8], HttpError)>,
     stall_after: Duration,
+    on_progress: fn(Duration),
     window_began: Instant,
     window_bytes: u64,
 }
 
 impl Download {
-    pub(crate) fn new(
-        url: &Url,
-        body: Incoming,
-        most: u64,
-        stall_after: Duration,
-    ) -> Result<Self, HttpError> {
+    pub(crate) fn new(url: &Url, body: Incoming, most: u64, http: &Http) -> Result<Self, HttpError> {
+        let Options { stall_after, on_progress, .. } = http.options;
         let url = url.to_string();
         // An announced length that is too large is refused before a byte is read.
         if body.size_hint().exact().is_some_and(|announced| announced > most) {
@@ -353,6 +362,7 @@ impl Download {
             skip: 0,
             magic: None,
             stall_after,
+            on_progress,
             window_began,
             window_bytes: 0,
         })
@@ -366,7 +376,7 @@ impl Download {
     pub async fn next(&mut self) -> Result<Option<Bytes>, HttpError> {
         loop {
             let slow = |url: &String| HttpError::Slow { url: url.clone(), what: "is sending too slowly" };
-            watchdog::progress_after(self.stall_after);
+            (self.on_progress)(self.stall_after);
             let window_ends = self.window_began + self.stall_after;
             let frame = match tokio::time::timeout_at(window_ends, self.body.frame()).await {
                 Ok(None) => return Ok(None),
