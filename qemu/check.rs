@@ -19,8 +19,9 @@ const FAILED_BEFORE_UPDATE: u8 = 3;
 const UPDATED_WITHIN: Duration = Duration::from_secs(1200);
 /// Each query costs the emulated machine a TLS handshake.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
-const PARAMETERS: &str =
-    "feed.interval=10s update.poll-interval=10s update.good-after=15s update.lock-interval=5s";
+/// The only machine has nowhere to drain to.
+const PARAMETERS: &str = "feed.interval=10s update.poll-interval=10s update.good-after=15s update.lock-interval=5s \
+                          update.drain-timeout=1s";
 /// Starts the programs that the demo does not use, and lists the failed units. HAProxy runs only with a route.
 const SMOKE_TEST: &str = "set -e
     for program in cryptsetup curl jq mdadm nft restic rsync sudo; do
