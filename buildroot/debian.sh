@@ -2,6 +2,8 @@
 # Prints the folder with the unpacked Debian packages of the image, downloading them once.
 set -euo pipefail
 umask 022
+# mmdebstrap would clamp the dates of the files, which give a release its age.
+unset SOURCE_DATE_EPOCH
 cd "$(dirname "$0")/.."
 . buildroot/cache.sh
 

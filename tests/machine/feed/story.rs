@@ -55,7 +55,7 @@ fn a_machine_with_the_demo_installs_a_security_release_by_itself() {
 }
 
 #[test]
-#[ignore = "long: make prove"]
+#[ignore = "long: make nightly STAGES=security-fix"]
 fn a_broken_package_stops_and_a_fix_reaches_three_machines_without_a_failed_request() {
     if !has_image() {
         return;
@@ -104,6 +104,10 @@ fn a_broken_package_stops_and_a_fix_reaches_three_machines_without_a_failed_requ
     traffic::assert_no_failures("three releases", &requests);
     let tails = operator.run(&format!("proactl exec --all tail -c 5 {LIBRARY}"));
     assert_eq!(tails.matches("fix2").count(), 3, "{tails}");
+    let date = "usr/share/proa/packages-date";
+    operator.run(&format!(
+        "test $(proactl exec --all cat /{date} | sed -n '1s/.* //p') -ge $(cat checkout/build/root/{date})"
+    ));
     assert_eq!(payloads_served(operator), "proa-1.0.0.1-from-1.0.0 proa-1.0.0.2-from-1.0.0");
     let size = |name: &str| fs::metadata(operator.home.join(format!("public/{name}.payload"))).unwrap().len();
     let (delta, full) = (size("proa-1.0.0.2-from-1.0.0"), size("proa-1.0.0.2"));
