@@ -67,12 +67,20 @@ fn links_beside_the_binary_hide_no_other_program() {
 }
 
 #[test]
-fn a_cluster_without_its_program_is_one_clear_line() {
-    let (_dir, proa) = alone();
-    let output = Command::new(&proa).arg("cluster").output().expect("the binary starts");
+fn a_cluster_without_an_image_or_its_feed_is_one_clear_line() {
+    let (dir, proa) = alone();
+    let output = Command::new(&proa)
+        .arg("cluster")
+        .env("PROA_FEED", "https://127.0.0.1:1/")
+        .env("HOME", dir.path())
+        .output()
+        .expect("the binary starts");
     assert_eq!(output.status.code(), Some(1));
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(told.contains("proa-qemu, which is missing") && told.lines().count() == 1, "{told}");
+    assert!(
+        told.contains("cannot reach https://127.0.0.1:1/feed.json") && told.lines().count() == 1,
+        "{told}"
+    );
 }
 
 #[test]
