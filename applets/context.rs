@@ -10,6 +10,7 @@ use proa_machine_api::{Result, context::Context};
 use proa_machine_client::Cluster;
 use proa_transport::tls::Pass;
 
+const CONTEXT: &str = "PROA_CONTEXT";
 const IDENTITY: &str = "PROA_IDENTITY";
 
 struct Client {
@@ -104,6 +105,15 @@ fn find(applet: &str, words: &[String]) -> Option<&'static Client> {
 impl Client {
     /// Returns whether the context applies.
     fn configure(&self, words: &[String], reorder: fn(&Context) -> Option<Context>) -> Result<bool> {
+        if let Some(name) = flag(words, &["context"]).filter(|_| self.name == "fleetctl") {
+            contexts::select(Some(&name))?;
+            // The flag takes precedence over all variables, or it could name one cluster and reach another.
+            for other in self.variables.iter().chain(&[IDENTITY, CONTEXT]) {
+                // SAFETY: the applet has not started, so no other thread reads the environment.
+                unsafe { std::env::remove_var(other) };
+            }
+            set_default(CONTEXT, &name);
+        }
         let explicit =
             flag(words, self.flags).or_else(|| self.variables.iter().find_map(|name| variable(name)));
         let selected =

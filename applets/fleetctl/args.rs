@@ -9,10 +9,11 @@ use proa_base::flags;
 use super::compose::{Config, Verify};
 use super::globals::{self, command_word, with_globals_first};
 use super::services::args::{
-    Down, History, ListRoutes, ListServices, ListVolumes, Replace, RetryCertificate, Rollback, Scale, Unpin,
-    Up,
+    Down, ListRoutes, ListServices, ListVolumes, Replace, RetryCertificate, Scale, Unpin, Up,
 };
-use super::services::secrets::{Login, Logout, Secret};
+use super::services::login::{Login, Logout};
+use super::services::releases::{History, Inspect, Rollback};
+use super::services::secrets::Secret;
 use super::{old_flags, services};
 
 /// Run and manage services and units on the cluster.
@@ -22,6 +23,9 @@ pub struct Fleetctl {
     /// current context's, or unix:///var/run/fleet.sock)
     #[argh(option)]
     pub endpoint: Option<String>,
+    /// cluster to use (default: $PROA_CONTEXT, or the current one of proactl context)
+    #[argh(option)]
+    pub context: Option<String>,
     /// identity file for an authenticated cluster (default: $PROA_IDENTITY or ~/.config/proa/identity)
     #[argh(option)]
     pub identity: Option<String>,
@@ -90,6 +94,7 @@ pub enum Command {
     FdForward(FdForward),
     History(History),
     Image(services::image::Image),
+    Inspect(Inspect),
     Journal(Journal),
     ListMachines(ListMachines),
     ListRoutes(ListRoutes),
@@ -102,6 +107,7 @@ pub enum Command {
     Logout(Logout),
     Logs(services::logs::Logs),
     Move(super::moves::MoveUnits),
+    Outdated(services::outdated::Outdated),
     PortForward(services::port_forward::PortForward),
     Ps(services::ps::Ps),
     Rebalance(super::moves::Rebalance),
@@ -387,7 +393,11 @@ pub struct Unload {
 pub struct Version {}
 
 /// Flags without a value, of all commands.
-const SWITCHES: [&str; 36] = [
+const SWITCHES: [&str; 40] = [
+    "no-build",
+    "password-stdin",
+    "quiet-build",
+    "quiet-pull",
     "all",
     "build",
     "detach",
@@ -433,7 +443,7 @@ const SWITCHES: [&str; 36] = [
 pub fn parse(args: &[String], env: &dyn Fn(&str) -> Option<String>) -> Result<Fleetctl, EarlyExit> {
     let (args, host_key_checking) = globals::take_host_key_checking(args);
     let words = old_flags::take_out(flags::normalise(&globals::split_short_flags(&args), &SWITCHES))?;
-    let words = with_globals_first(&words);
+    let words = with_globals_first(&super::habits::translate(words)?);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let words = match words.as_slice() {
         ["help", command] => vec![*command, "--help"],

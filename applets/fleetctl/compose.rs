@@ -20,6 +20,12 @@ pub struct Config {
     /// print JSON instead of YAML
     #[argh(switch)]
     json: bool,
+    /// only check the project
+    #[argh(switch, short = 'q')]
+    quiet: bool,
+    /// print only the names of the services
+    #[argh(switch)]
+    services: bool,
     /// a Compose file; repeat to merge several
     #[argh(option, short = 'f')]
     file: Vec<String>,
@@ -105,6 +111,15 @@ pub struct Loaded {
     pub inactive: Vec<Name>,
     /// The `build` sections.
     pub builds: BTreeMap<Name, Build>,
+    /// The paths that it was read from, unless it is a unit file.
+    pub paths: Option<Paths>,
+}
+
+/// The directory and the files that select a project.
+pub struct Paths {
+    pub directory: String,
+    pub compose_files: Vec<String>,
+    pub env_files: Vec<String>,
 }
 
 impl Loaded {
@@ -185,7 +200,9 @@ pub fn stack(selection: &Selection, named: &[String]) -> Result<Loaded, String> 
     match printing_warnings(|warnings| proa_compose::translate(&project, &LocalFiles, warnings)) {
         Ok(translation) => {
             submit::validate(&translation.stack).map_err(|error| error.message)?;
+            let Project { directory, compose_files, env_files, .. } = project;
             Ok(Loaded {
+                paths: Some(Paths { directory, compose_files, env_files }),
                 stack: translation.stack,
                 inactive: translation.inactive,
                 builds: translation.builds,
@@ -205,6 +222,12 @@ pub fn config(outer: &Selection, args: &Config) -> Result<(), Error> {
     let selection =
         outer.with([&args.file[..], &args.files].concat(), &args.project_name, &args.profile, &args.env_file);
     let project = load(&selection).map_err(Error::Compose)?;
+    if args.quiet || args.services {
+        let model = project.to_json();
+        let names = model["services"].as_object().into_iter().flatten().filter(|_| !args.quiet);
+        names.for_each(|(name, _)| println!("{name}"));
+        return Ok(());
+    }
     let text = if args.json { format!("{:#}", project.to_json()) } else { project.to_yaml() };
     println!("{}", proa_base::text::printable_lines(&text));
     Ok(())

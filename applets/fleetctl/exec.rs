@@ -86,6 +86,7 @@ pub fn separate_program(words: Vec<String>) -> Vec<String> {
                 "u" | "user" | "machine" | "unit" | "e" | "env" | "w" | "workdir" | "entrypoint" | "index"
             ) || PROJECT.contains(&flag)
                 || GLOBAL.contains(&flag)
+                || super::habits::takes_value(flag, words.peek())
                 || old_flags::takes_value(flag);
             separated.push(word);
             separated.extend(words.next_if(|_| has_value));

@@ -5,7 +5,8 @@ use argh::EarlyExit;
 use super::args::{Fleetctl, stop};
 
 /// Global flags with a value.
-pub const GLOBAL: [&str; 11] = [
+pub const GLOBAL: [&str; 12] = [
+    "context",
     "endpoint",
     "identity",
     "ca-file",
@@ -43,6 +44,9 @@ pub fn complete(
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(), EarlyExit> {
     let variable = |name: &str| env(name).filter(|value| !value.is_empty());
+    if args.context.is_some() && (args.endpoint.is_some() || args.tunnel.is_some()) {
+        return Err(stop("--context selects the endpoints; omit --endpoint and --tunnel".into()));
+    }
     for (value, name) in [
         (&mut args.endpoint, "FLEETCTL_ENDPOINT"),
         (&mut args.ca_file, "FLEETCTL_CA_FILE"),
@@ -86,7 +90,11 @@ pub fn command_word<'a>(words: &[&'a str]) -> Option<&'a str> {
     match words {
         [flag, _, rest @ ..]
             if flag.starts_with('-')
-                && GLOBAL.iter().chain(&PROJECT).any(|name| *name == flag.trim_start_matches('-')) =>
+                && GLOBAL
+                    .iter()
+                    .chain(&PROJECT)
+                    .chain(&["progress", "ansi"])
+                    .any(|name| *name == flag.trim_start_matches('-')) =>
         {
             command_word(rest)
         }

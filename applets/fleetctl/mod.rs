@@ -7,6 +7,7 @@ mod endpoint;
 pub(crate) mod exec;
 mod forward;
 mod globals;
+mod habits;
 mod machines;
 mod moves;
 mod names;
@@ -177,7 +178,10 @@ const STATUSES: &[(u8, &str)] = &[
 /// The commands by task, the most common first.
 const TASKS: &[(&str, &str)] = &[
     ("Deploy services", "up down scale rollback start stop restart config verify"),
-    ("Inspect services", "ps list-services logs events history stats list-routes list-volumes"),
+    (
+        "Inspect services",
+        "ps list-services logs events history inspect outdated stats list-routes list-volumes",
+    ),
     ("Work in containers", "exec run cp port-forward"),
     ("Manage images and secrets", "build image login logout secret"),
     (
@@ -243,8 +247,10 @@ fn usage() -> Usage {
         "fleetctl image load app.tar",
         "fleetctl image remove app:1.0",
         "fleetctl scale shop-web=3",
-        "fleetctl rollback shop-web",
-        "fleetctl history shop-web",
+        "fleetctl rollback shop",
+        "fleetctl history shop",
+        "fleetctl inspect --release 3 shop",
+        "fleetctl outdated",
         "fleetctl list-services --replicas shop",
         "fleetctl list-routes",
         "fleetctl retry-certificate shop.example.com",
@@ -343,20 +349,24 @@ async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Re
         }
         Command::Move(args) => moves::move_units(remote, args).await.map(done).map_err(alone),
         Command::Rebalance(args) => moves::rebalance(remote, args).await.map(done).map_err(alone),
-        Command::Up(args) => services::up(remote, selection, args).await,
+        Command::Up(args) => services::up::run(remote, selection, args).await,
         Command::Down(args) => services::down(remote, selection, args).await.map_err(alone),
         Command::Scale(args) => services::scale(remote, selection, args).await.map_err(alone),
-        Command::Rollback(args) => services::rollback(remote, selection, args).await.map_err(alone),
+        Command::Rollback(args) => services::releases::rollback(remote, selection, args).await.map_err(alone),
         Command::RetryCertificate(args) => services::retry_certificate(remote, args).await.map_err(alone),
         Command::Replace(args) => services::replace(remote, selection, args).await.map_err(alone),
         Command::Unpin(args) => services::unpin(remote, args).await,
-        Command::History(args) => services::lists::history(remote, selection, args).await.map_err(alone),
-        Command::ListServices(args) => services::lists::services(remote, args).await.map_err(alone),
+        Command::History(args) => services::releases::history(remote, selection, args).await.map_err(alone),
+        Command::Inspect(args) => services::releases::inspect(remote, selection, args).await.map_err(alone),
+        Command::Outdated(args) => services::outdated::run(remote, selection, args).await.map_err(alone),
+        Command::ListServices(args) => {
+            services::lists::services(remote, selection, args).await.map_err(alone)
+        }
         Command::ListRoutes(args) => services::lists::routes(remote, args).await.map_err(alone),
         Command::ListVolumes(args) => services::lists::volumes(remote, args).await.map_err(alone),
         Command::Secret(args) => services::secrets::run(remote, args).await.map_err(alone),
-        Command::Login(args) => services::secrets::login(remote, args).await.map_err(alone),
-        Command::Logout(args) => services::secrets::logout(remote, args).await.map_err(alone),
+        Command::Login(args) => services::login::login(remote, selection, args).await.map_err(alone),
+        Command::Logout(args) => services::login::logout(remote, selection, args).await.map_err(alone),
         Command::Journal(args) => {
             services::journal::dispatch(remote, selection, args).await.map(done).map_err(alone)
         }

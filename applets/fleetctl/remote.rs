@@ -238,7 +238,11 @@ impl Remote {
         body: Option<Vec<u8>>,
     ) -> Result<Response<Incoming>, Error> {
         // The timeout includes the upload, so each MiB of a stack's files extends it.
-        let timeout = self.timeout * (1 + body.as_ref().map_or(0, |body| body.len() >> 20) as u32);
+        // A machine waits for a registry before it answers these.
+        let asks_registry =
+            ["logins", "lookups", "tags/"].iter().any(|it| path.starts_with(&format!("/v1/images/{it}")));
+        let timeout = self.timeout * if asks_registry { 3 } else { 1 };
+        let timeout = timeout * (1 + body.as_ref().map_or(0, |body| body.len() >> 20) as u32);
         let (first, mut index) = (self.current.get(), self.current.get());
         // A server's error, such as a missing quorum, explains more than an unreachable machine does.
         let mut refusal = None;

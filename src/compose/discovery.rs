@@ -44,6 +44,8 @@ pub(crate) struct Discovered {
     pub environment: Environment,
     pub profiles: Vec<String>,
     pub documents: Vec<Node>,
+    pub compose_files: Vec<String>,
+    pub env_files: Vec<String>,
 }
 
 /// The project's name. Unlike [`crate::load`], this works without the variables and files that services need.
@@ -93,7 +95,7 @@ pub(crate) fn discover(options: &Options, reader: &mut Reader) -> Result<Discove
         .unwrap_or_else(|| derived_name(&documents, &directory, &environment, reader))?;
     environment.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_string());
     let profiles = or_variable(&options.profiles, &environment, "COMPOSE_PROFILES", ",");
-    Ok(Discovered { name, directory, environment, profiles, documents })
+    Ok(Discovered { name, directory, environment, profiles, documents, compose_files: paths, env_files })
 }
 
 fn error(message: String) -> Diagnostic {

@@ -20,7 +20,12 @@ const MAX_DOCUMENTS: usize = 100;
 /// A resolved and validated Compose project.
 pub struct Project {
     pub(crate) name: Name,
-    pub(crate) directory: String,
+    /// The directory of its first file.
+    pub directory: String,
+    /// The paths of its Compose files, without the included ones.
+    pub compose_files: Vec<String>,
+    /// The paths of the files that replace `.env`.
+    pub env_files: Vec<String>,
     pub(crate) home: Option<String>,
     /// The canonical tree, with the active services and the resources that they use.
     pub(crate) root: Node,
@@ -67,7 +72,8 @@ impl Loader<'_> {
         resolve::project(&mut root, scope, &mut self.reader)?;
         validate::services(&root, &inactive)?;
         let home = found.environment.get("HOME").cloned();
-        Ok(Project { name: found.name, directory: found.directory, home, root, inactive })
+        let discovery::Discovered { name, directory, compose_files, env_files, .. } = found;
+        Ok(Project { name, directory, compose_files, env_files, home, root, inactive })
     }
 
     fn combine(&mut self, documents: Vec<Node>, scope: Scope) -> Result<Node> {

@@ -229,7 +229,8 @@ pub static SERVICE: Kind = Object(&[
     ("x-proa", Object(&[
         ("access", Short(short::single, &List(&OneOf(&["store", "cluster", "link-local"])))),
         ("at_most_once", Bool),
-        ("schedule", Text),
+        ("schedule auto_update timezone", Text),
+        ("timeout", Explicit(&Duration)),
         ("stateful", Explicit(&Bool)),
         ("store_prefixes", ONE_OR_MORE),
         ("store_quota", Explicit(&Bytes)),

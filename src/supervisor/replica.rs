@@ -31,6 +31,7 @@ impl Replica {
             .map_err(|error| Error::invalid(unit_file, format!("expected the unit of a replica: {error}")))?;
         let (unit, own) = (unit_name(unit_file)?, unit_file.with_extension(OWN_SECRETS_EXTENSION));
         let secrets = if own.is_dir() { own } else { Path::new(SECRETS_DIRECTORY).join(unit.as_str()) };
+        proa_podman_executor::podman::use_logins_of(instance.stack.as_str());
         Ok(Self { unit, instance, secrets })
     }
 

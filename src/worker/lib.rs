@@ -8,6 +8,7 @@
 #![recursion_limit = "256"]
 
 mod api;
+mod auto_update;
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ pub async fn run() -> Result {
     tokio::spawn(proa_image_agent::upkeep::run(Arc::clone(&host)));
     tokio::spawn(proa_backup_agent::snapshots::schedule(Arc::clone(&host)));
     tokio::spawn(proa_backup_agent::scheduler::run(Arc::clone(&host)));
+    tokio::spawn(auto_update::run(Arc::clone(&host)));
     let shared = Arc::clone(&host);
     tokio::spawn(serve(socket, None, std::future::pending(), move |request| {
         api::respond(Arc::clone(&shared), request)

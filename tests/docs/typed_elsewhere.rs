@@ -43,6 +43,8 @@ pub const TYPED_ELSEWHERE: &[(&str, &str, &str, &str)] = &[
     ("docs/builds.md", "fleetctl image list", "tests/machine/delivery/builds.rs", "fleetctl image list"),
     ("docs/builds.md", "fleetctl image load", "tests/machine/delivery/builds.rs", "fleetctl image load"),
     ("docs/everyday.md", "fleetctl ps", "tests/machine/delivery/verbs.rs", "docs/everyday.md"),
+    ("docs/releases.md", "head -c 24", "tests/machine/delivery/releases.rs", "\"head -c 24\""),
+    ("docs/releases.md", "fleetctl history", "tests/machine/delivery/releases.rs", "\"fleetctl history\""),
     ("docs/alerts.md", "proactl alert set", "tests/machine/delivery/alerts.rs", "proactl alert set"),
     ("docs/encryption.md", "proactl init", "tests/machine/encryption/installation.rs", "\"proactl init\""),
     ("docs/encryption.md", "disk unlock", "tests/machine/encryption/recovery.rs", "\"disk unlock\""),

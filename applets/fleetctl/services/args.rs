@@ -3,6 +3,15 @@
 use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
+use proa_fleet_model::service::name::Name;
+
+pub const COUNT_USAGE: &str = "expected SERVICE=COUNT, such as shop-web=3";
+
+pub fn count(text: &str) -> Result<(Name, u32), String> {
+    text.split_once('=')
+        .and_then(|(name, count)| name.parse().ok().zip(count.parse().ok()))
+        .ok_or(COUNT_USAGE.into())
+}
 
 fn duration(text: &str) -> Result<Duration, String> {
     proa_base::duration::parse(text).map_err(|error| error.to_string())
@@ -27,9 +36,21 @@ pub struct Up {
     /// print the generated units and the changes, without deploying
     #[argh(switch)]
     pub dry_run: bool,
-    /// also build the services that have an image to pull
+    /// build from the current files, also the services that have an image to pull
     #[argh(switch)]
     pub build: bool,
+    /// deploy the last build of each service, even if its files have changed
+    #[argh(switch)]
+    pub no_build: bool,
+    /// set a build argument, or pass on the variable of that name; can be repeated
+    #[argh(option, arg_name = "name[=value]")]
+    pub build_arg: Vec<String>,
+    /// set the replica count of a service; can be repeated
+    #[argh(option, arg_name = "service=count", from_str_fn(count))]
+    pub scale: Vec<(Name, u32)>,
+    /// replace a project that came from another repository or environment, without asking
+    #[argh(switch, short = 'y')]
+    pub yes: bool,
     /// neither deploy nor wait for the dependencies of the named services
     #[argh(switch)]
     pub no_deps: bool,
@@ -46,11 +67,11 @@ pub struct Up {
     #[argh(switch)]
     pub new_volumes: bool,
     /// do not wait for the deployment
-    #[argh(switch, short = 'd')]
-    pub no_block: bool,
-    /// the same as --no-block, unless --wait is given
     #[argh(switch)]
-    pub detach: bool,
+    pub no_block: bool,
+    /// accepted for compatibility with Docker Compose; up never follows the logs
+    #[argh(switch, short = 'd', long = "detach")]
+    _detach: bool,
     /// wait for the deployment (the default)
     #[argh(switch)]
     pub wait: bool,
@@ -105,33 +126,6 @@ pub struct Scale {
     pub counts: Vec<String>,
 }
 
-/// Return a service to its previous version, or cancel its update. Data in volumes is not rolled back.
-#[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "rollback")]
-pub struct Rollback {
-    /// version to deploy, from fleetctl history
-    #[argh(option, arg_name = "version")]
-    pub to: Option<u32>,
-    /// do not wait for the deployment
-    #[argh(switch)]
-    pub no_block: bool,
-    /// service to roll back
-    #[argh(positional)]
-    pub service: String,
-}
-
-/// List the versions of a service.
-#[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "history")]
-pub struct History {
-    /// print a JSON array
-    #[argh(switch)]
-    pub json: bool,
-    /// service whose versions to list
-    #[argh(positional)]
-    pub service: String,
-}
-
 /// List the services with their states and restart counts.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "list-services")]
@@ -145,7 +139,7 @@ pub struct ListServices {
     /// print a JSON array
     #[argh(switch)]
     pub json: bool,
-    /// stack or service to list (default: all)
+    /// stack or service to list (default: all, or the project that an option selects)
     #[argh(positional)]
     pub name: Option<String>,
 }

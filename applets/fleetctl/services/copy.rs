@@ -84,7 +84,14 @@ fn pack(source: &str) -> io::Result<(File, String)> {
 async fn download(remote: &Remote, unit: &str, path: &str, target: &str) -> Result<(), Error> {
     let failed = |error: io::Error| message(format!("cannot write {target}: {error}"));
     let absolute = std::path::absolute(target).map_err(failed)?;
-    let parent = if absolute.is_dir() { &absolute } else { absolute.parent().unwrap_or(&absolute) };
+    // The target itself is followed, as cp does. A pipe or a device, such as /dev/stdout, is written to.
+    let is_stream = absolute.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir());
+    let absolute = if is_stream { absolute } else { absolute.canonicalize().unwrap_or(absolute) };
+    let parent = match absolute.parent() {
+        _ if is_stream => &std::env::temp_dir(),
+        Some(parent) if !absolute.is_dir() => parent,
+        Some(_) | None => &absolute,
+    };
     let staging = tempfile::Builder::new().prefix(".fleetctl-cp-").tempdir_in(parent).map_err(failed)?;
     let (file, unpacked) = (staging.path().join("archive"), staging.path().join("files"));
     let output = tokio::fs::File::create(&file).await.map_err(failed)?;
@@ -95,6 +102,12 @@ async fn download(remote: &Remote, unit: &str, path: &str, target: &str) -> Resu
         let entries: Vec<PathBuf> =
             fs::read_dir(&unpacked)?.map(|it| Ok(it?.path())).collect::<io::Result<_>>()?;
         match &entries[..] {
+            [only] if is_stream && only.symlink_metadata()?.is_file() => {
+                io::copy(&mut File::open(only)?, &mut File::options().write(true).open(&absolute)?).map(drop)
+            }
+            _ if is_stream => {
+                Err(io::Error::other("only a regular file can be copied to a pipe or a device"))
+            }
             [only] if !is_content(path) && absolute.is_dir() => {
                 merge(only, &absolute.join(only.file_name().unwrap_or_default()))
             }
@@ -102,7 +115,7 @@ async fn download(remote: &Remote, unit: &str, path: &str, target: &str) -> Resu
                 Err(io::ErrorKind::NotADirectory.into())
             }
             [only] if !is_content(path) => merge(only, &absolute),
-            _ => merge(&unpacked, &absolute.canonicalize().unwrap_or(absolute.clone())),
+            _ => merge(&unpacked, &absolute),
         }
     };
     install().map_err(failed)

@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::{
     Error, Remote,
-    args::{History, ListRoutes, ListServices, ListVolumes},
+    args::{ListRoutes, ListServices, ListVolumes},
     message, request, statuses,
 };
 
@@ -70,7 +70,9 @@ pub fn image(reference: &Option<String>) -> String {
 pub fn state(service: &ServiceStatus) -> String {
     match &service.runs {
         Some(runs) if service.state == State::Stopped && !service.stopped => {
-            let next = schedule::next(&runs.schedule, utc::now_unix_s()).map(utc::utc).unwrap_or_default();
+            let next = schedule::next(&runs.schedule, utc::now_unix_s(), schedule::zones());
+            // This computer may lack the time zone.
+            let next = utc::utc(next.unwrap_or(runs.next_unix_s));
             let result = if runs.failure.is_some() { "failed" } else { "succeeded" };
             let last = runs
                 .started_unix_s
@@ -96,12 +98,19 @@ pub fn explained_state(service: &ServiceStatus) -> String {
 }
 
 /// Runs `fleetctl list-services`.
-pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error> {
-    let (format, services) = (
-        Format { json: args.json, no_legend: args.no_legend },
-        statuses(remote, args.name.as_deref()).await?,
-    );
-    if let Some(name) = args.name.as_ref().filter(|_| services.is_empty()) {
+pub async fn services(
+    remote: &Remote,
+    selection: &super::Selection,
+    args: &ListServices,
+) -> Result<u8, Error> {
+    let name = match &args.name {
+        _ if selection.is_default() => args.name.clone(),
+        Some(name) => Some(super::project::expand(remote, selection, name).await?),
+        None => super::project::name(selection)?.map(String::from),
+    };
+    let format = Format { json: args.json, no_legend: args.no_legend };
+    let services = statuses(remote, name.as_deref()).await?;
+    if let Some(name) = name.filter(|_| services.is_empty()) {
         return Err(message(format!("no stack or service is named {name}")));
     }
     if args.replicas {
@@ -132,14 +141,10 @@ pub async fn services(remote: &Remote, args: &ListServices) -> Result<u8, Error>
     Ok(0)
 }
 
-/// Runs `fleetctl history`.
-pub async fn history(remote: &Remote, selection: &super::Selection, args: &History) -> Result<u8, Error> {
-    let name = super::project::expand(remote, selection, &args.service).await?;
-    let services = statuses(remote, Some(&name)).await?;
-    let unknown = || message(format!("service {} does not exist; see fleetctl list-services", args.service));
-    let service = services.iter().find(|it| it.name.as_str() == name).ok_or_else(unknown)?;
+/// Prints the versions of a service.
+pub fn versions(service: &ServiceStatus, json: bool) {
     print(
-        Format { json: args.json, no_legend: false },
+        Format { json, no_legend: false },
         ["VERSION", "STATE", "CAUSE", "IMAGE"],
         &service.history,
         |it| {
@@ -151,7 +156,6 @@ pub async fn history(remote: &Remote, selection: &super::Selection, args: &Histo
             [it.version.to_string(), state.to_owned(), it.cause.clone(), image(&it.image)]
         },
     );
-    Ok(0)
 }
 
 /// Runs `fleetctl list-routes`.

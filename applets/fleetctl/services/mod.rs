@@ -8,27 +8,28 @@ pub mod image;
 pub mod journal;
 pub mod lifecycle;
 pub mod lists;
+pub mod login;
 pub mod logs;
+mod origin;
+pub mod outdated;
 pub mod port_forward;
 mod progress;
 pub mod project;
 pub mod ps;
+pub mod releases;
+mod reuse;
 pub mod run;
 pub mod secrets;
 pub mod stats;
-
-use std::io;
+pub mod up;
 
 use http::{Method, StatusCode};
 use proa_admin_client::contexts;
 use proa_base::{percent::component as encode, text::printable, text::printable_lines};
 use proa_fleet_model::service::{
-    from_unit,
-    name::Name,
     records::Phase,
-    spec::Stack,
     status::ServiceStatus,
-    submit::{self, MAX_SUBMISSION_BYTES, Options, Report, Submission},
+    submit::{self, MAX_SUBMISSION_BYTES, Report, Submission},
 };
 use proa_machine_client::Consent;
 use serde::de::DeserializeOwned;
@@ -41,21 +42,26 @@ use super::{
     remote::{self, Remote},
     units,
 };
-use args::{Replace, RetryCertificate, Rollback, Scale, Unpin, Up};
+use args::{Replace, RetryCertificate, Scale, Unpin};
 pub use down::down;
 
 fn message(text: impl ToString) -> Error {
     Error::Service(text.to_string())
 }
 
-/// Prints the cluster's name and a plan, and returns whether to carry it out.
-fn confirm(remote: &Remote, consent: Consent, plan: &[String]) -> Result<bool, Error> {
+/// The context that the endpoint belongs to, or else the endpoint.
+fn cluster_name(remote: &Remote) -> String {
     let endpoint = remote.endpoint().to_string();
     let is_connected = |it: &proa_machine_api::context::Context| {
         endpoint.split(['/', ':']).any(|part| it.hosts().any(|host| host == part))
     };
     let context = contexts::select(None).ok().flatten().map(|(_, it)| it).filter(is_connected);
-    consent.approves_on(&context.map_or(endpoint, |it| it.describe()), plan).map_err(message)
+    context.map_or(endpoint, |it| it.describe())
+}
+
+/// Prints the cluster's name and a plan, and returns whether to carry it out.
+fn confirm(remote: &Remote, consent: Consent, plan: &[String]) -> Result<bool, Error> {
+    consent.approves_on(&cluster_name(remote), plan).map_err(message)
 }
 
 /// Sends a request below `/fleet/v1/`.
@@ -96,74 +102,8 @@ fn is_unit_file(argument: &str) -> bool {
     suffix == "container" || proa_fleet_model::unit_name::UnitType::from_suffix(suffix).is_some()
 }
 
-/// Whether an argument of `up` is a service. A directory of that name counts only if it has a Compose file.
-fn is_service_word(word: &str) -> bool {
-    let has = |file| std::path::Path::new(word).join(file).exists();
-    let is_project = proa_compose::FILE_NAMES.into_iter().any(has);
-    let is_file = std::path::Path::new(word).is_file()
-        || [".yaml", ".yml"].iter().any(|it| word.to_lowercase().ends_with(it));
-    word.parse::<Name>().is_ok() && !is_unit_file(word) && !is_file && !is_project
-}
-
-fn load(outer: &Selection, args: &Up) -> Result<Loaded, Vec<Error>> {
-    let (words, files): (Vec<String>, Vec<String>) =
-        args.files.iter().cloned().partition(|it| is_service_word(it));
-    let selection =
-        outer.with([args.file.clone(), files].concat(), &args.project_name, &args.profile, &args.env_file);
-    if let Some(file) = selection.files.iter().find(|file| is_unit_file(file)) {
-        if selection.files.len() > 1
-            || !words.is_empty()
-            || !(Selection { files: Vec::new(), ..selection.clone() }).is_default()
-        {
-            return Err(vec![message(format!(
-                "{file} cannot be combined with other files or Compose options"
-            ))]);
-        }
-        return Ok(Loaded {
-            stack: load_unit(file).map_err(|error| vec![error])?,
-            inactive: Vec::new(),
-            builds: Default::default(),
-        });
-    }
-    let mut loaded = load_project(&selection, &words)?;
-    if !words.is_empty() {
-        let named = loaded.services(&words).map_err(|it| vec![message(it)])?;
-        loaded.retain(&if args.no_deps {
-            named.into_iter().collect()
-        } else {
-            loaded.with_dependencies(named)
-        });
-    }
-    Ok(loaded)
-}
-
 fn load_project(selection: &Selection, named: &[String]) -> Result<Loaded, Vec<Error>> {
     compose::stack(selection, named).map_err(|text| text.lines().map(message).collect())
-}
-
-fn load_unit(path: &str) -> Result<Stack, Error> {
-    let name = units::name(path)?;
-    let missing = || units::Error::File { path: path.into(), source: io::ErrorKind::NotFound.into() };
-    let file = units::on_disk(path, &name)?.ok_or_else(missing)?.file;
-    if file.options().iter().any(|option| option.name == "Environment") {
-        eprintln!(
-            "WARNING: {}: viewers can read Environment= in a unit file; use Secret= for credentials",
-            printable(path)
-        );
-    }
-    from_unit::stack(&name, &file).map_err(|text| message(format!("{path}: {text}")))
-}
-
-/// Runs `fleetctl up`.
-pub async fn up(remote: &Remote, outer: &Selection, args: &Up) -> Result<u8, Vec<Error>> {
-    let mut loaded = load(outer, args)?;
-    let wishes =
-        build::Wishes { optional: args.build, pull: args.pull, dry_run: args.dry_run, ..Default::default() };
-    build::resolve(remote, &mut loaded, wishes).await.map_err(|error| vec![error])?;
-    let Loaded { stack, inactive, .. } = loaded;
-    let Up { dry_run, pull, force_recreate, remove_orphans, new_volumes, no_deps, .. } = *args;
-    let options = Options { dry_run, pull, force_recreate, remove_orphans, new_volumes, no_deps, inactive };
-    deploy(remote, &Submission { stack, options }, args).await.map_err(|error| vec![error])
 }
 
 async fn submit(remote: &Remote, submission: &Submission) -> Result<Report, Error> {
@@ -188,15 +128,6 @@ async fn submit(remote: &Remote, submission: &Submission) -> Result<Report, Erro
             None => error,
         }
     })
-}
-
-async fn deploy(remote: &Remote, submission: &Submission, args: &Up) -> Result<u8, Error> {
-    let report = submit(remote, submission).await?;
-    print_report(&report);
-    if args.dry_run || ((args.no_block || args.detach) && !args.wait) {
-        return Ok(0);
-    }
-    progress::wait(remote, Some(submission.stack.name.as_str()), &report, args.timeout).await
 }
 
 /// Runs a command that is meant for units, if its arguments are services. Returns its status then.
@@ -235,12 +166,8 @@ pub async fn intercept(
 
 /// Runs `fleetctl scale`.
 pub async fn scale(remote: &Remote, selection: &Selection, args: &Scale) -> Result<u8, Error> {
-    let usage = "expected SERVICE=COUNT, such as shop-web=3";
     let parse = |word: &String| {
-        let pair = word
-            .split_once('=')
-            .and_then(|(name, count)| name.parse::<Name>().ok().zip(count.parse::<u32>().ok()));
-        pair.ok_or_else(|| message(format!("invalid argument {word:?}: {usage}")))
+        args::count(word).map_err(|usage| message(format!("invalid argument {word:?}: {usage}")))
     };
     let mut counts = Vec::new();
     for (name, count) in args.counts.iter().map(parse).collect::<Result<Vec<_>, _>>()? {
@@ -252,22 +179,13 @@ pub async fn scale(remote: &Remote, selection: &Selection, args: &Scale) -> Resu
         report.changes.extend(change(remote, Method::POST, &path, None).await?.changes);
     }
     match counts.as_slice() {
-        [] => Err(message(format!("no service specified: {usage}"))),
+        [] => Err(message(format!("no service specified: {}", args::COUNT_USAGE))),
         _ if args.no_block => Ok(0),
         [(name, _)] if report.changes.len() == 1 => {
             progress::wait(remote, Some(name.as_str()), &report, None).await
         }
         _ => progress::wait(remote, None, &report, None).await,
     }
-}
-
-/// Runs `fleetctl rollback`.
-pub async fn rollback(remote: &Remote, selection: &Selection, args: &Rollback) -> Result<u8, Error> {
-    let service = project::expand(remote, selection, &args.service).await?;
-    let query = args.to.map(|version| format!("?to={version}")).unwrap_or_default();
-    let path = format!("services/{}/rollback{query}", encode(&service));
-    let report = change(remote, Method::POST, &path, None).await?;
-    if args.no_block { Ok(0) } else { progress::wait(remote, Some(&service), &report, None).await }
 }
 
 /// Runs `fleetctl replace`.

@@ -10,6 +10,7 @@ use proa_base::text::{printable, printable_lines};
 use proa_fleet_model::service::{
     lifecycle::RUN_NOW,
     records::{Failure, Phase, Waiting},
+    release::{self, Summary},
     status::{ServiceStatus, State, data_warning},
     submit::{Change, Report},
 };
@@ -38,11 +39,18 @@ pub async fn wait(
 ) -> Result<u8, Error> {
     let (started, mut last_progress) = (Instant::now(), Instant::now());
     let mut printed = BTreeMap::new();
+    let mut release;
     let services = loop {
         let is_late =
             last_progress.elapsed() > STALL_TIMEOUT || limit.is_some_and(|it| started.elapsed() > it);
         match statuses(remote, scope).await {
             Ok(mut services) => {
+                release = services
+                    .iter()
+                    .flat_map(|it| &it.release)
+                    .find(|it| Some(it.number) == report.release)
+                    .cloned();
+                let is_open = release.as_ref().is_some_and(|it| it.state.is_open());
                 services.retain(|service| report.changes.iter().any(|change| change.service == service.name));
                 services.iter().for_each(|service| print_changes(service, &mut printed));
                 let is_moving = |it: &ServiceStatus| {
@@ -56,7 +64,7 @@ pub async fn wait(
                 if services.iter().any(is_moving) {
                     last_progress = Instant::now();
                 }
-                if is_late || !services.iter().any(|it| is_moving(it) || is_stuck(it)) {
+                if is_late || !(is_open || services.iter().any(|it| is_moving(it) || is_stuck(it))) {
                     break services;
                 }
             }
@@ -68,17 +76,18 @@ pub async fn wait(
         let interval = (started.elapsed() / POLL_BACKOFF_DIVISOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
         sleep(interval.max(PAUSE_PER_REPLICA * printed.len() as u32)).await;
     };
-    let mut has_failed = false;
+    let (mut has_failed, culprit) = (false, release.as_ref().and_then(|it| it.failure.as_ref()));
     for change in &report.changes {
         let service = services.iter().find(|service| service.name == change.service);
-        if let Some(failure) = service.and_then(|it| it.failure.as_ref().or(failed_run(change, it))) {
+        let own = culprit.filter(|it| it.0 == change.service).map(|it| &it.1);
+        if let Some(failure) = service.and_then(|it| it.failure.as_ref().or(failed_run(change, it))).or(own) {
             print_log(remote, failure).await;
         }
         service
             .iter()
             .flat_map(|it| &it.notes)
             .for_each(|note| eprintln!("NOTE: {}: {}", change.service, printable(note)));
-        match verdict(change, service) {
+        match returned(change, service, release.as_ref()).map_or_else(|| verdict(change, service), Err) {
             Ok(text) => println!("{}: {}", change.service, printable(&text)),
             Err(text) => {
                 eprintln!("{}: {}", change.service, printable(&text));
@@ -86,7 +95,44 @@ pub async fn wait(
             }
         }
     }
-    Ok(has_failed.into())
+    let stack = services.first().map(|it| it.stack.as_str()).or(scope).unwrap_or_default();
+    release.iter().for_each(|it| print_outcome(stack, it));
+    Ok((has_failed || release.is_some_and(|it| it.state != release::State::Deployed)).into())
+}
+
+/// The verdict for a service that has gone back because another one has failed, or that has gone with its failure.
+fn returned(change: &Change, service: Option<&ServiceStatus>, release: Option<&Summary>) -> Option<String> {
+    let (name, failure) = release?.failure.as_ref()?;
+    let outcome = match service {
+        Some(it) if it.failure.is_some() && *name == it.name => return None,
+        Some(it) if it.state == State::Failed => return None,
+        Some(it) if change.versions.contains(&it.version) && it.failure.is_none() && *name != it.name => {
+            return None;
+        }
+        Some(it) if it.state != State::Removing => format!("rolled back to version {}", it.version),
+        Some(_) | None if change.versions.is_empty() => return None,
+        Some(_) | None => "removed again".to_owned(),
+    };
+    let own = (*name == change.service)
+        .then(|| format!("version {} failed: {}; ", failure.version, failure.reason));
+    Some(format!("{}{outcome}", own.unwrap_or_default()))
+}
+
+fn print_outcome(stack: &str, Summary { number, state, base, notes, failure, .. }: &Summary) {
+    let culprit = failure.as_ref().map(|it| format!(" in {}", it.0)).unwrap_or_default();
+    let outcome = match (state, base) {
+        (release::State::Deployed, _) => "is deployed".to_owned(),
+        (release::State::RolledBack, Some(base)) => {
+            format!("has failed{culprit}, and all services are back at release {base}")
+        }
+        (release::State::Failed, Some(_)) => {
+            format!("has failed{culprit}, and parts of it still run; see fleetctl inspect {stack}")
+        }
+        (release::State::Failed, None) => format!("has failed{culprit}; there is none to return to"),
+        _ => format!("is still {state}"),
+    };
+    notes.iter().for_each(|it| eprintln!("WARNING: {}", printable(it)));
+    eprintln!("Release {number} of {stack} {outcome}");
 }
 
 /// `printed` holds the last line about each replica and service.
@@ -107,6 +153,9 @@ fn print_changes(service: &ServiceStatus, printed: &mut BTreeMap<String, String>
     let line = match (&service.waiting, service.state) {
         (_, State::RollingBack) => format!("rolling back to version {}", service.version),
         (Some(Waiting::Dependency(name)), _) => format!("waiting for {name}"),
+        (None, State::Updating) if service.runs.as_ref().is_some_and(|it| it.is_active) => {
+            "waiting for its current run to end; fleetctl stop ends it".to_owned()
+        }
         (Some(reason), State::Waiting) => format!("waiting: {reason}"),
         _ => return,
     };

@@ -1,7 +1,9 @@
 //! `fleetctl ps`.
 
 use argh::{ArgsInfo, FromArgs};
-use proa_fleet_model::service::{records::Phase, status::VersionStatus};
+use proa_fleet_model::service::{
+    observation::Health, records::Phase, status::ReplicaStatus, status::VersionStatus,
+};
 use serde::Serialize;
 
 use super::lists::{self, Format};
@@ -23,6 +25,12 @@ pub struct Ps {
     /// table or json (default table)
     #[argh(option, default = "false", from_str_fn(is_json))]
     format: bool,
+    /// only replicas in this state, such as running, exited or healthy; can be repeated
+    #[argh(option)]
+    status: Vec<String>,
+    /// the same as --status
+    #[argh(option, arg_name = "status=state", from_str_fn(status_filter))]
+    filter: Vec<String>,
     /// services or stacks
     #[argh(positional)]
     names: Vec<String>,
@@ -33,7 +41,22 @@ pub fn is_json(format: &str) -> Result<bool, String> {
         .iter()
         .position(|it| *it == format)
         .map(|it| it == 1)
-        .ok_or_else(|| "expected table or json".into())
+        .ok_or_else(|| "expected table or json; in place of a template, pass json to jq".into())
+}
+
+fn status_filter(filter: &str) -> Result<String, String> {
+    filter.strip_prefix("status=").map(str::to_owned).ok_or_else(|| "expected status=STATE".into())
+}
+
+/// Whether a replica is in a state that Docker or the column STATUS names.
+fn has_status(replica: &ReplicaStatus, status: &str) -> bool {
+    match status {
+        "running" => matches!(replica.health, Health::Starting | Health::Healthy | Health::Unhealthy),
+        "exited" => replica.phase == Phase::Completed,
+        "created" => replica.phase == Phase::Preparing,
+        "removing" => replica.phase == Phase::Stopping,
+        _ => replica.summary() == status,
+    }
 }
 
 #[derive(Clone, Default, Serialize)]
@@ -55,6 +78,11 @@ fn other_image(history: &[VersionStatus], version: u32, current: u32) -> Option<
 
 pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8, Error> {
     let (project, mut rows) = (project::name(selection)?, Vec::new());
+    let wanted = [&args.status[..], &args.filter].concat();
+    let is_listed = |it: &&ReplicaStatus| match wanted.is_empty() {
+        true => args.all || it.phase != Phase::Completed,
+        false => wanted.iter().any(|status| has_status(it, status)),
+    };
     for service in project::services(remote, project.as_ref(), &args.names)
         .await?
         .iter()
@@ -72,11 +100,11 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
             ..Row::default()
         };
         // A service that cannot get a replica is what the reader is looking for.
-        if service.replicas.is_empty() && (args.all || service.desired > 0) {
+        if service.replicas.is_empty() && wanted.is_empty() && (args.all || service.desired > 0) {
             let reason = service.waiting.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
             rows.push(Row { status: format!("{}{reason}", row.status), ..row.clone() });
         }
-        for replica in service.replicas.iter().filter(|it| args.all || it.phase != Phase::Completed) {
+        for replica in service.replicas.iter().filter(is_listed) {
             let image = other_image(&service.history, replica.version, service.version);
             let image = image.unwrap_or(row.image.clone());
             let (name, machine, status) =

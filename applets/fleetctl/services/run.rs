@@ -6,9 +6,11 @@ use argh::{ArgsInfo, FromArgs};
 use http::Method;
 use proa_base::text::printable;
 use proa_fleet_model::exec::{Frame, Session};
+use proa_fleet_model::images;
 use proa_fleet_model::service::records::{Phase, Waiting};
 use proa_fleet_model::service::spec::{Definition, Workload};
 use proa_fleet_model::service::submit::{Options, Report, Submission};
+use proa_fleet_model::service::{container::PullPolicy, status::ServiceStatus};
 use proa_fleet_model::service::{name::Name, observation::Health, one_off};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -55,9 +57,12 @@ pub struct Run {
     /// do not start the service's dependencies, or wait for them
     #[argh(switch)]
     no_deps: bool,
-    /// build the image even if the service has one to pull
+    /// build the image from the current files, instead of using the deployed one
     #[argh(switch)]
     build: bool,
+    /// pull the image that the file names, instead of using the deployed one
+    #[argh(switch)]
+    pull: bool,
     /// service of the project
     #[argh(positional)]
     service: String,
@@ -103,21 +108,30 @@ async fn execute(remote: &Remote, loaded: Loaded, args: &Run) -> Result<u8, Erro
     // Those about the job would repeat the service's own.
     warnings.retain(|it| !it.contains(name.as_str()));
     warnings.iter().for_each(|it| eprintln!("WARNING: {}", printable(it)));
-    let attach = async {
+    let is_attached = std::cell::Cell::new(false);
+    let mut attach = std::pin::pin!(async {
         let unit = wait_for_replica(remote, &name).await?;
         let (sender, output) = exec::open(remote, &unit).await?;
+        is_attached.set(true);
         let status =
             exec::interact(Frame::Open(Session::Attach(terminal)), terminal.is_some(), sender, output).await;
         status.map_err(|error| message(format!("{unit}: {error}")))
-    };
-    let result = tokio::select! {
-        result = attach => result,
-        _ = interrupted.recv() => Ok(128 + libc::SIGINT as u8),
-        _ = terminated.recv() => Ok(128 + libc::SIGTERM as u8),
+    });
+    let (result, is_interrupted) = tokio::select! {
+        result = &mut attach => (result, false),
+        _ = interrupted.recv() => (Ok(128 + libc::SIGINT as u8), true),
+        _ = terminated.recv() => (Ok(128 + libc::SIGTERM as u8), false),
     };
     // Otherwise the cluster removes it once it has ended.
-    let _ = request::<Report>(remote, Method::DELETE, &format!("stacks/{name}"), None).await;
-    result
+    let is_removed = request::<Report>(remote, Method::DELETE, &format!("stacks/{name}"), None).await.is_ok();
+    if !(is_interrupted && is_removed && is_attached.get()) {
+        return result;
+    }
+    // The command gets its stop signal, and may have last words.
+    tokio::select! {
+        status = attach => status.or(result),
+        _ = interrupted.recv() => result,
+    }
 }
 
 /// The one-off job with the dependencies that are not deployed. Those that are keep their versions.
@@ -130,10 +144,14 @@ async fn prepare(remote: &Remote, mut loaded: Loaded, args: &Run) -> Result<(Nam
     let mut names = loaded.with_dependencies(job.spec.depends_on.keys().cloned().collect());
     let stopped = Vec::from_iter(deployed.iter().filter(|it| it.stopped && names.contains(&it.name)));
     names.retain(|name| deployed.iter().all(|it| it.name != *name));
-    names.insert(service.clone());
-    loaded.stack.services.insert(service.clone(), job);
+    let own = deployed.iter().find(|it| it.name == service).filter(|_| !args.build && !args.pull);
+    let is_pinned = own.is_some_and(|it| use_deployed_image(&mut job, it));
+    names.extend((!is_pinned).then(|| service.clone()));
+    loaded.stack.services.insert(service.clone(), job.clone());
     loaded.retain(&names);
-    build::resolve(remote, &mut loaded, build::Wishes { optional: args.build, ..Default::default() }).await?;
+    let mode = if args.build { build::Mode::Always } else { build::Mode::IfNeeded };
+    build::resolve(remote, &mut loaded, &build::Wishes { mode, pull: args.pull, ..Default::default() })
+        .await?;
     for dependency in stopped {
         eprintln!("{}: start", dependency.name);
         request::<Report>(remote, Method::POST, &format!("services/{}/start", dependency.name), None).await?;
@@ -141,7 +159,7 @@ async fn prepare(remote: &Remote, mut loaded: Loaded, args: &Run) -> Result<(Nam
     let suffix = proa_base::random::random().map(u32::from_ne_bytes).map_err(message)?;
     let (name, mut stack) =
         (format!("{service}-run-{suffix:08x}").parse::<Name>().map_err(message)?, loaded.stack);
-    let job = stack.services.remove(&service).expect("it was retained");
+    let job = stack.services.remove(&service).unwrap_or(job);
     stack.services.keys().for_each(|it| eprintln!("{it}: create"));
     stack.services.insert(name.clone(), job);
     Ok((
@@ -149,11 +167,33 @@ async fn prepare(remote: &Remote, mut loaded: Loaded, args: &Run) -> Result<(Nam
         Submission {
             stack,
             options: Options {
+                pull: args.pull,
                 inactive: deployed.into_iter().map(|it| it.name).collect(),
                 ..Options::default()
             },
         },
     ))
+}
+
+/// Gives the job the image that its service runs. Returns whether that has one.
+fn use_deployed_image(job: &mut Definition, service: &ServiceStatus) -> bool {
+    let running =
+        service.history.iter().find(|it| it.version == service.version).and_then(|it| it.image.clone());
+    let (Workload::Container(container), Some(image)) = (&mut job.spec.workload, running) else {
+        return false;
+    };
+    let is_built = container.image.starts_with(images::PREFIX) || images::id_of(&image).is_some();
+    if !is_built && service.image.as_ref() != Some(&container.image) {
+        let (deployed, named) = (lists::image(&service.image), &container.image);
+        eprintln!(
+            "NOTE: using the deployed image {}; for {}, add --pull",
+            printable(&deployed),
+            printable(named)
+        );
+    }
+    container.pull = if images::id_of(&image).is_some() { PullPolicy::Never } else { PullPolicy::default() };
+    container.image = image;
+    true
 }
 
 /// The unit of the job, once it waits for its client.

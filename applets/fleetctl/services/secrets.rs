@@ -1,4 +1,4 @@
-//! `fleetctl secret`, `login` and `logout`. Values are never command-line arguments.
+//! `fleetctl secret`. Values are never command-line arguments.
 
 use std::{
     fs::File,
@@ -9,7 +9,6 @@ use argh::{ArgsInfo, FromArgs};
 use http::Method;
 use proa_fleet_model::service::{
     container::SecretBytes,
-    login::Registry,
     name::Name,
     status::SecretStatus,
     submit::{MAX_SECRET_BYTES, Report},
@@ -69,27 +68,6 @@ struct Remove {
     name: Name,
 }
 
-/// Store a registry login for all machines. The password is read from standard input.
-#[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "login")]
-pub struct Login {
-    /// user name at the registry
-    #[argh(option, short = 'u')]
-    username: String,
-    /// the registry's HOST or HOST:PORT (default docker.io)
-    #[argh(positional, default = "Registry::default()")]
-    registry: Registry,
-}
-
-/// Remove a registry login from all machines.
-#[derive(FromArgs, ArgsInfo, Debug)]
-#[argh(subcommand, name = "logout")]
-pub struct Logout {
-    /// the registry's HOST or HOST:PORT (default docker.io)
-    #[argh(positional, default = "Registry::default()")]
-    registry: Registry,
-}
-
 /// Runs `fleetctl secret`.
 pub async fn run(remote: &Remote, args: &Secret) -> Result<u8, Error> {
     match &args.command {
@@ -123,27 +101,12 @@ pub async fn run(remote: &Remote, args: &Secret) -> Result<u8, Error> {
     Ok(0)
 }
 
-/// Runs `fleetctl login`.
-pub async fn login(remote: &Remote, Login { username, registry }: &Login) -> Result<u8, Error> {
-    let value = registry.credentials(username, &read_value(None, "Password: ")?).map_err(message)?;
-    set(remote, registry.secret(), value).await?;
-    println!("Stored the login for {registry}");
-    Ok(0)
-}
-
-/// Runs `fleetctl logout`.
-pub async fn logout(remote: &Remote, Logout { registry }: &Logout) -> Result<u8, Error> {
-    change(remote, Method::DELETE, &format!("secrets/{}", registry.secret()), None).await?;
-    println!("Removed the login for {registry}");
-    Ok(0)
-}
-
-async fn set(remote: &Remote, name: &Name, value: Vec<u8>) -> Result<Report, Error> {
+pub async fn set(remote: &Remote, name: &Name, value: Vec<u8>) -> Result<Report, Error> {
     let body = serde_json::to_vec(&SecretBytes(value)).expect("it is a string");
     change(remote, Method::PUT, &format!("secrets/{name}"), Some(body)).await
 }
 
-fn read_value(file: Option<&str>, prompt: &str) -> Result<Vec<u8>, Error> {
+pub fn read_value(file: Option<&str>, prompt: &str) -> Result<Vec<u8>, Error> {
     let (mut value, limit) = (Vec::new(), MAX_SECRET_BYTES as u64 + 1);
     let read = match file {
         Some(path) => File::open(path).and_then(|file| file.take(limit).read_to_end(&mut value)).map(drop),

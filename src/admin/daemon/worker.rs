@@ -20,7 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CANDIDATES: usize = 3;
 /// The routes that any machine can serve, unless the client has named one.
-const CLUSTER_WIDE: [Definition; 5] = [
+const CLUSTER_WIDE: [Definition; 9] = [
+    routes::NOTE_BUILD.0,
+    routes::CHECK_LOGIN.0,
+    routes::RESOLVE_TAG.0,
+    routes::COMPARE_TAG.0,
     routes::REUSE_BUILD.0,
     routes::BUILD.0,
     routes::LOAD_IMAGE.0,

@@ -181,7 +181,7 @@ fn hold_s(kind: &str) -> u64 {
         | "missing-image-copies"
         | "slow-disk"
         | "wrong-mtu" => PROBE_HOLD_S,
-        "failed-backup-check" | "missing-certificate" | "stale-backup" => RETRY_HOLD_S,
+        "failed-backup-check" | "failed-image-check" | "missing-certificate" | "stale-backup" => RETRY_HOLD_S,
         "expired-update-feed"
         | "failed-update-feed"
         | "no-update-feed"

@@ -211,6 +211,20 @@ pub async fn run(cluster: &Cluster, names: &[String]) -> Result {
     count_failures(failures, selected.len(), "backups")
 }
 
+/// Makes backups of the volumes of some services, if the cluster has a target.
+///
+/// # Errors
+/// One of them has failed.
+pub async fn run_if_set(cluster: &Cluster, services: &[String]) -> Result {
+    if overview(cluster).await?.settings.is_none() {
+        return Ok(());
+    }
+    let mut selected = current_records(cluster).await?;
+    selected.retain(|_, record| record.is_current && services.iter().any(|it| record.is_named(it)));
+    let failures = on_their_machines(cluster, &selected, Request::Run, describe_run).await?;
+    count_failures(failures, selected.len(), "backups").map_err(|it| it.hint("see proactl backup status"))
+}
+
 /// Runs restore drills now, on all machines at once.
 ///
 /// # Errors

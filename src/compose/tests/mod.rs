@@ -61,7 +61,11 @@ impl Fixture {
         let mut warnings = Vec::new();
         let project = crate::load(&self.options, self, &mut warnings).map_err(|error| lines(&[error]))?;
         let translation = crate::translate(&project, self, &mut warnings).map_err(|errors| lines(&errors))?;
-        Ok((json!(translation.stack.services), lines(&warnings)))
+        let mut services = json!(translation.stack.services);
+        for (name, build) in &translation.builds {
+            services[name.as_str()]["build"] = format!("{build:?}").into();
+        }
+        Ok((services, lines(&warnings)))
     }
 
     #[track_caller]

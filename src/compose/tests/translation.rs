@@ -164,10 +164,41 @@ fn a_published_port_bypasses_a_guarded_route_only_with_an_address() {
 }
 
 #[test]
-fn a_writable_volume_limits_a_service_to_one_replica() {
-    let (services, warnings) = service("scale: 2\nvolumes: ['/srv:/srv']").translate().unwrap();
-    assert_eq!(services["shop-web"]["replicas"], 1);
-    assert!(warnings.starts_with("compose.yaml:4: services.web.scale has no effect"), "{warnings}");
+fn replicas_share_a_writable_volume_only_on_request_and_never_that_of_a_database() {
+    #[rustfmt::skip]
+    let rows = [
+        ("scale: 1",                                         "/srv",                     Some(1), false, false),
+        ("scale: 2",                                         "/srv",                     Some(2), true,  false),
+        ("deploy: {update_config: {order: start-first}}",    "/srv",                     None,    true,  false),
+        ("scale: 2",                                         "/var/lib/postgresql/data", Some(1), false, true),
+        ("deploy: {update_config: {order: start-first}}",    "/var/lib/mysql",           None,    false, true),
+    ];
+    for (keys, target, replicas, is_shared, warns) in rows {
+        let (services, warnings) =
+            service(&format!("{keys}\nvolumes: ['/srv:{target}']")).translate().unwrap();
+        let web = &services["shop-web"];
+        let got =
+            (web["replicas"].as_u64(), web["spec"]["sharesVolumes"] == true, warnings.contains("no effect"));
+        assert_eq!(got, (replicas, is_shared, warns), "{keys} {target}: {warnings}");
+    }
+}
+
+#[test]
+fn a_zone_applies_to_both_schedules_and_a_time_limit_only_to_jobs() {
+    let keys = "x-proa: {schedule: '@daily', auto_update: '0 4 * * *', timezone: Asia/Tokyo, timeout: 90s}";
+    let web = &service(keys).translate().unwrap().0["shop-web"];
+    assert_eq!(web["autoUpdate"], "CRON_TZ=Asia/Tokyo 0 4 * * *");
+    assert!(
+        ["CRON_TZ=Asia/Tokyo @daily", "90000"].iter().all(|it| web["spec"].to_string().contains(it)),
+        "{web}"
+    );
+    for (keys, want) in [
+        ("x-proa: {timeout: 1m}", "only a job has a time limit"),
+        ("x-proa: {auto_update: often}", "invalid schedule"),
+        ("pull_policy: never\nx-proa: {auto_update: '@daily'}", "pulled from a registry"),
+    ] {
+        assert!(service(keys).translate().is_err_and(|it| it.contains(want)), "{keys}");
+    }
 }
 
 #[test]

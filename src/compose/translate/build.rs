@@ -32,7 +32,7 @@ pub struct Build {
     pub name: String,
     /// The repository of the image's reference.
     pub repository: String,
-    /// Whether the service pulls its `image` unless the user asks for a build.
+    /// Whether the service has an `image` that a registry may provide instead.
     pub is_optional: bool,
     /// The absolute path or the Git URL of the context.
     pub context: String,
@@ -93,13 +93,7 @@ pub(super) fn translate(service: &mut Service) {
     let secrets = secrets.collect();
     let is_optional = !image.is_empty() && service.node.text("pull_policy") != "build";
     let repository = images::repository(if image.is_empty() { service.name } else { image });
-    if is_optional {
-        service.warn_at(
-            node,
-            "build",
-            "only up --build deploys it; otherwise the image is pulled, unless you set pull_policy: build",
-        );
-    } else {
+    if !is_optional {
         service.findings.warnings.append(&mut findings.warnings);
         service.findings.errors.append(&mut findings.errors);
         // The client replaces this once it knows the image's ID.

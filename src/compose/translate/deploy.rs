@@ -1,13 +1,12 @@
 //! A service's mode, dependencies, restart policy, placement and update policy.
 
 use proa_fleet_model::service::container::{HealthCheck, Restart, RestartCondition};
-use proa_fleet_model::service::schedule;
 use proa_fleet_model::service::spec::{
     Attribute, Condition, Constraint, FailureAction, Resources, UpdatePolicy,
 };
 
 use super::container::{effective, is_native};
-use super::{Service, count, milliseconds, service_name};
+use super::{Service, count, milliseconds, schedules, service_name};
 use crate::node::{Node, Value};
 
 /// Docker's default for both the interval and the timeout of a health check.
@@ -34,13 +33,11 @@ fn mode(service: &mut Service) {
     if !matches!(mode, "replicated" | "global" | "replicated-job" | "global-job") {
         service.refuse("deploy.mode", "expected replicated, global, replicated-job or global-job");
     }
-    service.spec.schedule = service.node.nonzero(SCHEDULE).map(Node::string);
-    if let Some(Err(reason)) = service.spec.schedule.as_ref().map(|it| schedule::next(it, 0)) {
-        service.refuse(SCHEDULE, &reason);
-    }
+    service.spec.schedule = schedules::read(service, SCHEDULE);
     service.spec.job = mode.ends_with("-job")
         || service.spec.schedule.is_some()
         || is_awaited(service, "service_completed_successfully");
+    schedules::time_limit(service);
     service.spec.global = mode.starts_with("global");
     if service.spec.global {
         service.ignore("deploy.replicas", "a global service has one replica on each machine");

@@ -9,6 +9,7 @@ mod lifecycle;
 mod mounts;
 mod network;
 mod routes;
+mod schedules;
 mod shipping;
 mod sidecars;
 mod stateful;
@@ -41,7 +42,7 @@ const IGNORED: &[(&str, &str)] = &[
     ("domainname", "podman does not set a NIS domain name"),
     ("mac_address", "the cluster assigns addresses"),
     ("external_links", "services on a shared network resolve each other by name; set aliases on the target"),
-    ("pull_refresh_after", "use pull_policy: always to resolve the tag at every deployment"),
+    ("pull_refresh_after", "use x-proa.auto_update to deploy a tag's new image"),
     ("deploy.update_config.max_failure_ratio deploy.rollback_config.max_failure_ratio", "one failed replica fails the deployment"),
 ];
 
@@ -194,10 +195,10 @@ impl Service<'_> {
         mounts::translate(&mut self);
         shipping::secrets_and_configs(&mut self);
         lifecycle::translate(&mut self);
-        let backup = backup::translate(&mut self);
+        let (backup, auto_update) = (backup::translate(&mut self), schedules::auto_update(&mut self));
         self.findings.stack_bytes += self.confidential_bytes;
         let spec = Spec { workload: Workload::Container(Box::new(self.container)), ..self.spec };
-        Definition { replicas: self.replicas, spec, confidential: self.confidential, backup }
+        Definition { replicas: self.replicas, spec, confidential: self.confidential, backup, auto_update }
     }
 
     fn path(&self, key: &str) -> String {

@@ -16,6 +16,9 @@ use crate::loader::Project;
 use crate::node::Node;
 use crate::short_syntax::UNKNOWN_OPTIONS;
 
+/// The data directories of the usual database images. Their lock files do not work between containers.
+const DATABASE_DIRECTORIES: &str =
+    "/var/lib/postgresql /var/lib/mysql /data/db /bitnami/postgresql /bitnami/mariadb";
 const KEY: &str = "volumes";
 /// The name of a writable file in its data directory.
 const DATA_FILE: &str = "file";
@@ -101,17 +104,22 @@ pub fn translate(service: &mut Service) {
         .spec
         .volumes
         .retain(|it| !it.read_only || !all.contains(&Volume { read_only: false, ..it.clone() }));
-    let Some(written) = all.iter().find(|it| !it.read_only) else { return };
-    if service.node.text("deploy.update_config.order") == "start-first" {
-        service.ignore("deploy.update_config.order", "a service that writes to a volume stops first");
+    let starts_first = service.node.text("deploy.update_config.order") == "start-first";
+    if all.iter().all(|it| it.read_only) {
+        return;
     }
-    if service.replicas > Some(1) && !service.spec.stateful {
-        let reason = format!(
-            "one replica runs, because {} can have only one writer; mount it read-only, use mode: global, or set x-proa.stateful",
-            written.source
-        );
-        service.ignore(if service.node.is_set("scale") { "scale" } else { "deploy.replicas" }, &reason);
-        service.replicas = Some(1);
+    if service.spec.stateful && starts_first {
+        service.ignore("deploy.update_config.order", "a stateful replica stops first");
+    }
+    service.spec.shares_volumes = !service.spec.stateful && (starts_first || service.replicas > Some(1));
+    let is_database =
+        |it: &Mount| DATABASE_DIRECTORIES.split(' ').any(|dir| below(dir, &it.target).is_some());
+    if service.spec.shares_volumes && service.container.mounts.iter().any(is_database) {
+        let key = if starts_first { "deploy.update_config.order" } else { "deploy.replicas" };
+        let item = service.node.get(key).or(service.node.get("scale")).unwrap_or(service.node);
+        let reason = "this has no effect: two servers would corrupt the same database files; for several, set x-proa.stateful";
+        service.warn_at(item, key, reason);
+        (service.spec.shares_volumes, service.replicas) = (false, service.replicas.map(|it| it.min(1)));
     }
 }
 

@@ -4,6 +4,7 @@
 //! unit sees the change in the next answer, from any machine. Only the later pages of a list come from memory.
 
 mod batch;
+mod deploy;
 mod exec;
 mod forward;
 mod lists;

@@ -31,6 +31,15 @@ impl User {
         Self { role, name: name.unwrap_or_default() }
     }
 
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Logs a part of a change that has succeeded.
+    pub fn has_done(&self, operation: &str, object: &str) {
+        self.entry(operation, object).changed();
+    }
+
     fn entry<'a>(&'a self, operation: &'a str, object: &'a str) -> Entry<'a> {
         Entry {
             user: &self.name,

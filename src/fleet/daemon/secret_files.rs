@@ -11,9 +11,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use proa_fleet_model::service::login::{self, Auths, Files};
 use proa_fleet_model::{service::records::SecretId, unit_name::UnitName};
 use proa_fleet_registry::secrets::delivery::Delivery;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 /// The cluster's registry logins, beside the secrets directory. Source: containers-auth.json(5).
 const LOGINS_FILE: &str = "registry-auth.json";
@@ -98,14 +99,26 @@ impl SecretFiles {
     }
 
     fn write_logins(&self, delivery: &Delivery) -> io::Result<()> {
-        let path = self.directory.with_file_name(LOGINS_FILE);
-        if delivery.logins.is_empty() {
-            return if path.exists() { fs::remove_file(path) } else { Ok(()) };
+        let Files { hosts, scoped } = Files::of(delivery.logins.iter().map(|id| &delivery.values[id].0[..]));
+        let write = |path: &Path, auths: &Auths| {
+            self.create()?;
+            self.replace(path, json!({ "auths": auths }).to_string().as_bytes(), 0o600)
+        };
+        let [path, directory] = [LOGINS_FILE, login::DIRECTORY].map(|it| self.directory.with_file_name(it));
+        match hosts.is_empty() {
+            true if path.exists() => fs::remove_file(path)?,
+            true => {}
+            false => write(&path, &hosts)?,
         }
-        let parse =
-            |id| serde_json::from_slice::<Map<String, Value>>(&delivery.values[id].0).unwrap_or_default();
-        let auths: Map<String, Value> = delivery.logins.iter().flat_map(parse).collect();
-        self.create()?;
-        self.replace(&path, json!({ "auths": auths }).to_string().as_bytes(), 0o600)
+        for (scope, auths) in &scoped {
+            let own = directory.join(scope).join("containers");
+            DirBuilder::new().recursive(true).mode(0o700).create(&own)?;
+            write(&own.join("auth.json"), auths)?;
+        }
+        let mut all = fs::read_dir(directory).into_iter().flatten().flatten();
+        all.try_for_each(|it| match scoped.contains_key(&*it.file_name().to_string_lossy()) {
+            true => Ok(()),
+            false => fs::remove_dir_all(it.path()),
+        })
     }
 }

@@ -126,6 +126,10 @@ pub fn referenced_keys(cluster: &Cluster, name: &UnitName) -> Vec<Key> {
 
 /// The machine of the replica that failed a service's last deployment, if `unit` is that replica.
 pub fn failed_on(cluster: &Cluster, unit: &UnitName) -> Option<MachineId> {
-    let service = cluster.catalog().services.get(&unit.prefix().parse().ok()?)?;
-    service.failure.as_ref()?.replica.as_ref().filter(|(failed, _)| failed == unit)?.1.parse().ok()
+    let (catalog, name) = (cluster.catalog(), unit.prefix().parse().ok()?);
+    // A failed release removes a service that it has added.
+    let of_releases = catalog.releases.values().rev().filter_map(|it| Some(&it.failure.as_ref()?.1));
+    let mut failures =
+        catalog.services.get(&name).and_then(|it| it.failure.as_ref()).into_iter().chain(of_releases);
+    failures.find_map(|it| it.replica.as_ref().filter(|(failed, _)| failed == unit))?.1.parse().ok()
 }

@@ -9,6 +9,7 @@
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Request, Response};
 use hyper::body::Incoming;
@@ -37,6 +38,8 @@ const PROPERTIES: &str = "Requires=docker.service After=docker.service BindsTo=p
                           KillSignal=SIGKILL RuntimeDirectory=proa-build RuntimeDirectoryMode=0700";
 /// The least space with which a machine accepts a job.
 const MIN_BUDGET_BYTES: u64 = 32 << 20;
+/// The time for which a second copy of an image is retried.
+const COPY_PATIENCE: Duration = Duration::from_secs(45);
 
 /// A machine runs one job at a time.
 pub static RUNNING: Mutex<()> = Mutex::const_new(());
@@ -137,7 +140,15 @@ async fn produce(
             image.holders.insert(machine_id());
         };
         super::update(host, add).await?;
-        super::replicate(host, id).await?;
+        // A machine that has just died counts as alive until its lease expires.
+        let deadline = Instant::now() + COPY_PATIENCE;
+        while let Err(error) = super::replicate(host, id).await {
+            if Instant::now() > deadline || error.code == Code::NoSpace {
+                return Err(error);
+            }
+            say(format!("{error}; retrying")).await?;
+            tokio::time::sleep(COPY_PATIENCE / 6).await;
+        }
         // Only an image that is safe may be reused or deployed by its name.
         super::update(host, |images| claim(images, id, source.as_ref(), names)).await?;
     }

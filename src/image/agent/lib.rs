@@ -1,6 +1,7 @@
 //! The cluster's own images. Their records are at `/proa/images/ID`, after the registry's prefix.
 
 pub mod job;
+pub mod registry;
 pub mod transfer;
 pub mod upkeep;
 
@@ -10,10 +11,11 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use proa_base::utc::now_unix_s;
 use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::images::{Chain, Digest, canonical_name};
-use proa_fleet_model::registry::{self, Entry, PREFIX};
+use proa_fleet_model::registry::{Entry, PREFIX, machines_prefix};
+use proa_fleet_model::service::name::Name;
 use proa_fleet_model::txn::{Guard, Op, Txn};
 use proa_fleet_registry::store::{Place, Store};
-use proa_image_model::{Images, Listed, Machines, routes};
+use proa_image_model::{Images, Listed, Machines, builds::Note, routes};
 use proa_machine_api::{Code, Error, Result};
 use proa_machine_host::system::machine_id;
 use proa_machine_host::{Host, peers};
@@ -69,7 +71,7 @@ async fn versions(host: &Host) -> Result<Cluster> {
 }
 
 async fn machines(host: &Host) -> Result<Machines> {
-    let registry = read_registry(host, registry::machines_prefix()).await?;
+    let registry = read_registry(host, machines_prefix()).await?;
     let known = Vec::from_iter(host.inventory().iter().filter(|it| it.has_api()).cloned());
     let is_alive = |id: &&String| id.parse().is_ok_and(|id| registry.machines().contains_key(&id));
     Ok(Machines { alive: known.iter().map(|it| &it.id).filter(is_alive).cloned().collect(), known })
@@ -102,6 +104,20 @@ pub async fn reuse(host: &Host, source: &Digest) -> Result<Option<Digest>> {
         Some(id.clone())
     })
     .await
+}
+
+/// Records that an image is a service's last build.
+pub async fn note_build(host: &Host, id: &Digest, (service, note): (Name, Note)) -> Result {
+    let add =
+        |images: &mut Images| images.get_mut(id).map(|it| it.builds.insert(service.clone(), note.clone()));
+    update(host, add).await?.map(drop).ok_or_else(|| "the image was removed".into())
+}
+
+/// Whether this machine is the first keeper that is alive. Two may think so for a moment.
+pub async fn is_first_keeper(host: &Host) -> Result<bool> {
+    let Machines { known, alive } = machines(host).await?;
+    let keepers = proa_machine_api::inventory::replicas(&known);
+    Ok(keepers.iter().find(|it| alive.contains(&it.id)).is_some_and(|it| it.id == machine_id()))
 }
 
 /// Removes the name under which an image was loaded.
@@ -152,6 +168,6 @@ async fn replicate(host: &Host, id: &Digest) -> Result {
     if missing == 0 {
         Ok(())
     } else {
-        Err(format!("cannot keep a second copy of the image: {failure}").into())
+        Err(Error::new(failure.code, format!("cannot keep a second copy of the image: {failure}")))
     }
 }

@@ -39,6 +39,16 @@ pub struct Context {
 }
 
 impl Context {
+    /// A context without files.
+    ///
+    /// # Errors
+    /// No temporary directory can be created.
+    pub fn empty() -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        Ok(Self { directory: directory.path().to_owned(), _checkout: Some(directory) })
+    }
+
     /// Opens a directory, or checks out `URL[#REF][:DIRECTORY]` with the user's own Git and credentials.
     ///
     /// # Errors

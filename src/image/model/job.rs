@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use proa_base::secret::SecretBytes;
 use proa_fleet_model::images::Digest;
+use proa_fleet_model::service::name::Name;
 use serde::{Deserialize, Serialize};
 
 /// The limit for the first line, with the Dockerfile and the secrets.
@@ -38,6 +39,9 @@ pub struct Build {
     pub images: BTreeMap<String, String>,
     /// The secrets, by ID.
     pub secrets: BTreeMap<String, SecretBytes>,
+    /// The project whose own registry logins apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Name>,
 }
 
 /// An image that a job has produced.

@@ -2,7 +2,9 @@
 //!
 //! The keepers of the store's snapshots also keep all images, so each of them can write a complete backup.
 
+pub mod builds;
 pub mod job;
+pub mod registry;
 pub mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +40,9 @@ pub struct Image {
     pub names: BTreeSet<String>,
     /// The IDs of the machines that have all of its blobs.
     pub holders: BTreeSet<String>,
+    /// The services for which it was built.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub builds: BTreeMap<Name, builds::Note>,
 }
 
 /// The machines that are asked for a copy or a build before giving up.

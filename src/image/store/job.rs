@@ -122,6 +122,7 @@ fn build(
     cgroup: &str,
 ) -> Result<Product, Error> {
     let path = |name: &str| work.join(name).display().to_string();
+    job.project.iter().for_each(|it| podman::use_logins_of(it.as_str()));
     unpack(contexts, &work.join("contexts")).map_err(Error::io("receive the build context"))?;
     files::write(&work.join("Dockerfile"), &job.dockerfile)?;
     // Docker's format has HEALTHCHECK and SHELL. The client has applied .dockerignore.

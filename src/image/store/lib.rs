@@ -4,6 +4,7 @@ pub mod blobs;
 mod error;
 mod files;
 pub mod job;
+pub mod registry;
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -20,6 +21,9 @@ use serde_json::Value;
 use blobs::Scratch;
 
 pub use error::Error;
+
+/// The content of `RUN --mount=type=cache`.
+const CACHE_MOUNTS: &str = "/var/tmp/buildah-cache-0";
 
 /// The layers that podman has.
 pub fn unpacked_layers() -> BTreeSet<Digest> {
@@ -138,11 +142,14 @@ pub fn remove_name(name: &str) -> Result<(), Error> {
     Ok(podman::run(&["image", "rm", "--no-prune", "--", name]).map(drop)?)
 }
 
-/// Removes the build cache's images of at least this age that no named image is based on.
+/// Removes the build cache's images of at least this age that no named image is based on, and at age 0 the cache mounts.
 ///
 /// # Errors
 /// podman's.
 pub fn prune_cache(age_s: u64) -> Result<(), Error> {
+    if age_s == 0 && Path::new(CACHE_MOUNTS).exists() {
+        std::fs::remove_dir_all(CACHE_MOUNTS).map_err(Error::file("remove", CACHE_MOUNTS))?;
+    }
     let filters = [format!("--filter=label={CACHE_LABEL}"), format!("--filter=until={age_s}s")];
     Ok(podman::run(&["image", "prune", "--force", &filters[0], &filters[1]]).map(drop)?)
 }

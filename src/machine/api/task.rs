@@ -26,7 +26,7 @@ pub enum Task {
     ShowUpdate,
     /// Print the largest directories.
     DiskUsage,
-    /// Remove untagged images and old logs.
+    /// Remove untagged images, the cache mounts of builds, and old logs.
     Prune,
     /// Print the state of the system for a bug report.
     Describe,
@@ -61,7 +61,8 @@ impl Task {
                 "df -h /var; printf '\\nMiB\\tPATH\\n'; du -axm -d 5 /var 2>/dev/null | sort -rn | head -n 20",
             ),
             Self::Prune => script(
-                "journalctl --quiet --rotate --vacuum-size=32M; docker image prune --force && df -h /var",
+                "journalctl --quiet --rotate --vacuum-size=32M; docker image prune --force && \
+                 { systemctl --quiet is-active proa-build || rm -rf /var/tmp/buildah-cache-0; } && df -h /var",
             ),
             // Not `systemctl status` or `ps`: command lines can contain secrets.
             Self::Describe => script(

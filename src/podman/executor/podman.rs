@@ -7,6 +7,7 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::OnceLock,
 };
 
 use proa_podman_model::cleanup;
@@ -19,6 +20,21 @@ pub const PODMAN: &str = "podman";
 /// Where images and containers are.
 pub const STORAGE: &str = "/var/lib/containers/storage";
 
+/// The registry logins that fleetd writes for paths, in `_cluster`, and for projects.
+const LOGINS: &str = "/run/fleet/logins";
+static PROJECT: OnceLock<String> = OnceLock::new();
+
+/// Gives all further commands of this process the registry logins of a project.
+pub fn use_logins_of(project: &str) {
+    PROJECT.get_or_init(|| project.to_owned());
+}
+
+/// Gives one command the registry logins of a project. podman still prefers those of `podman login`.
+pub fn add_logins(command: &mut Command, project: Option<&str>) {
+    let mut directories = project.into_iter().chain(["_cluster"]).map(|it| Path::new(LOGINS).join(it));
+    command.envs(directories.find(|it| it.exists()).map(|it| ("XDG_CONFIG_HOME", it)));
+}
+
 /// The engine with its surroundings; the caller adds the words.
 pub fn podman() -> Command {
     let mut command = Command::new(PODMAN);
@@ -30,6 +46,7 @@ pub fn podman() -> Command {
     if env::var_os("INVOCATION_ID").is_none() {
         command.env("INVOCATION_ID", "0");
     }
+    add_logins(&mut command, PROJECT.get().map(String::as_str));
     command
 }
 

@@ -8,7 +8,7 @@ use proa_test_support::webhook::{HEARTBEAT, URL, Webhook};
 use crate::backups::servers::{SFTP, start_sftp};
 use crate::{backups::BASE, site::Site};
 
-fn subscribe(site: &Site) -> Webhook {
+pub(super) fn subscribe(site: &Site) -> Webhook {
     let webhook = Webhook::start();
     let urls = [("https://ntfy.example.com/proa", URL), ("https://ping.example.com/4f1d7c02", HEARTBEAT)];
     webhook.expect(&["firing test"], || {

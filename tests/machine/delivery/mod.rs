@@ -5,6 +5,8 @@ mod benchmark;
 mod builds;
 mod client;
 mod limits;
+mod releases;
+mod results;
 mod verbs;
 
 use crate::site::Site;

@@ -5,6 +5,7 @@ mod cluster;
 mod encryption;
 mod firewall;
 mod machines;
+mod releases;
 mod store;
 mod updates;
 
@@ -87,6 +88,7 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
     encryption::check(&observation.machines, &mut findings);
     if let Some(view) = &observation.view {
         cluster::check(view, observation.now_unix_s, &mut findings);
+        releases::check(&view.services, &mut findings);
         cluster::blocked_updates(view, &observation.machines, &mut findings);
         updates::feed(view, &observation.machines, observation.now_unix_s, &mut findings);
     }

@@ -9,18 +9,22 @@ use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{self, Bytes, Incoming};
 use proa_fleet_client::client;
-use proa_fleet_model::exec::{CONTENT_TYPE, Frame, SOCKET};
+use proa_fleet_model::exec::{CONTENT_TYPE, Frame, SOCKET, Session};
 use proa_fleet_model::{api::ApiError, unit_name::UnitName};
 use proa_transport::http::Body;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixStream, unix::OwnedWriteHalf};
-use tokio::{sync::Semaphore, task::JoinSet};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
 
 use super::{Api, FORWARD_TIMEOUT, FORWARDED, forward};
 
 /// Concurrent sessions on one machine. Each is a small process.
 const MAX_SESSIONS: usize = 32;
 static SESSIONS: Semaphore = Semaphore::const_new(MAX_SESSIONS);
+/// The connections of `fleetctl port-forward` count separately, because a client's pool keeps many open.
+const MAX_CONNECTIONS: usize = 96;
+static CONNECTIONS: Semaphore = Semaphore::const_new(MAX_CONNECTIONS);
 const CHUNK_BYTES: usize = 32 << 10;
 
 impl Api {
@@ -58,8 +62,8 @@ async fn open_session(name: &UnitName, input: Incoming) -> Result<Response<Body>
     writer.write_all(&Frame::Unit(name.clone()).encode()).await.map_err(unavailable)?;
     // The response owns the task, so the socket closes when the client disconnects.
     let mut upload = JoinSet::new();
-    upload.spawn(copy_input(input, writer));
-    let output = stream::try_unfold((reader, (upload, permit)), |(mut reader, held)| async move {
+    upload.spawn(copy_input(input, writer, permit));
+    let output = stream::try_unfold((reader, upload), |(mut reader, held)| async move {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         let length = reader.read_buf(&mut chunk).await?;
         io::Result::Ok((length > 0).then(|| (body::Frame::data(Bytes::from(chunk)), (reader, held))))
@@ -69,9 +73,24 @@ async fn open_session(name: &UnitName, input: Incoming) -> Result<Response<Body>
     Ok(response)
 }
 
-async fn copy_input(mut input: Incoming, mut writer: OwnedWriteHalf) -> io::Result<()> {
+/// Returns the session's permit, so that it lasts as long as the response.
+async fn copy_input(
+    mut input: Incoming,
+    mut writer: OwnedWriteHalf,
+    mut permit: SemaphorePermit<'static>,
+) -> SemaphorePermit<'static> {
+    let mut is_first = true;
     while let Some(Ok(frame)) = input.frame().await {
-        writer.write_all(&frame.into_data().unwrap_or_default()).await?;
+        let bytes = frame.into_data().unwrap_or_default();
+        if std::mem::take(&mut is_first)
+            && let Ok(Some(Frame::Open(Session::Connect(_)))) = Frame::decode(&mut bytes.to_vec())
+        {
+            let Ok(other) = CONNECTIONS.try_acquire() else { break };
+            permit = other;
+        }
+        if writer.write_all(&bytes).await.is_err() {
+            break;
+        }
     }
-    Ok(())
+    permit
 }

@@ -35,7 +35,7 @@ impl Api {
         is_forwarded: bool,
     ) -> Result<(MachineId, Endpoint), ApiError> {
         let cluster = self.read_units(std::slice::from_ref(name)).await?;
-        let failed_on = failed_on(&cluster, name);
+        let failed_on = failed_on(&self.service_of(name).await?, name);
         if !cluster.units().contains_key(name) && failed_on.is_none() {
             return Err(ApiError::no_such_unit());
         }

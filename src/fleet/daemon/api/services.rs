@@ -11,14 +11,13 @@ use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::lookup::failed_on;
 use proa_fleet_model::registry::{PREFIX, Revision};
 use proa_fleet_model::service::certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX, orders};
-use proa_fleet_model::service::container::{Confidential, SecretBytes};
+use proa_fleet_model::service::container::SecretBytes;
 use proa_fleet_model::service::name::Name;
 use proa_fleet_model::service::records::{CatalogKey, SecretId, SecretRecord};
-use proa_fleet_model::service::submit::{
-    self, MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Sealed, Submission,
-};
+use proa_fleet_model::service::release::{self, rollback::Target};
+use proa_fleet_model::service::submit::{MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Submission};
 use proa_fleet_model::service::volumes::{decisions, inventory, operations, request};
-use proa_fleet_model::service::{backup, commands, lifecycle, status, store_prefixes};
+use proa_fleet_model::service::{commands, lifecycle, login, status};
 use proa_fleet_model::txn::Txn;
 use proa_fleet_model::unit_name::{UnitName, with_default_type};
 use proa_fleet_registry::secrets::{self, Vault};
@@ -29,9 +28,7 @@ use serde::de::DeserializeOwned;
 use super::{Api, MAX_ATTEMPTS, contended, is_json, no_store};
 use crate::{people::User, route::ServiceRoute};
 
-const UNAUTHENTICATED: &str = "the cluster has no key, so other stacks can reach the reserved prefixes through \
-    another machine; run proactl auth enable";
-const UNENCRYPTED: &str = "authentication is not enabled on all machines, so environment values, files and secrets \
+pub(super) const UNENCRYPTED: &str = "authentication is not enabled on all machines, so environment values, files and secrets \
      are stored unencrypted; set a cluster key with proa-key set";
 
 /// The records that tell where volumes are and which services use them.
@@ -40,16 +37,21 @@ const VOLUMES: [&str; 8] =
 /// The records that tell which services and plain units use secrets.
 const SECRETS: [&str; 5] = ["services", "versions", "secrets", "bodies", "units"];
 /// The records of all services without their replicas. Ports and routes are unique across them.
-const DEFINITIONS: [&str; 5] = ["services", "versions", "secrets", "volumes", "volume-work"];
+pub(super) const DEFINITIONS: [&str; 5] = ["services", "versions", "secrets", "volumes", "volume-work"];
 
 /// The part of the registry that a command depends on.
-struct Scope {
-    places: Vec<Place>,
+pub(super) struct Scope {
+    pub places: Vec<Place>,
     units: Vec<UnitName>,
 }
 
+/// The word with which a stack's name and those of all its services start.
+pub(super) fn first_word(name: &Name) -> &str {
+    name.as_str().split('-').next().unwrap_or_default()
+}
+
 impl Scope {
-    fn of(kinds: &[&str]) -> Self {
+    pub fn of(kinds: &[&str]) -> Self {
         let places =
             kinds.iter().map(|kind| Place::all(kind)).chain([Place::Key(CatalogKey::Submissions.into())]);
         Self { places: places.collect(), units: Vec::new() }
@@ -60,9 +62,9 @@ impl Scope {
         Self::of(&[&VOLUMES[..], &["units", "bodies", "schedule", "states", "metadata"]].concat())
     }
 
-    /// The services of the same stack, and perhaps others. All names in a stack start with the same word.
+    /// The services of the same stack, and perhaps others.
     fn stack_of(service: &Name) -> Self {
-        let word = service.as_str().split('-').next().unwrap_or_default();
+        let word = first_word(service);
         let places = ["services", "versions"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{word}")));
         Self { places: places.into(), units: Vec::new() }
     }
@@ -73,13 +75,13 @@ impl Scope {
     }
 
     /// Adds plain units, as far as these are valid names.
-    fn with_units(self, names: impl IntoIterator<Item = String>) -> Self {
+    pub fn with_units(self, names: impl IntoIterator<Item = String>) -> Self {
         Self { units: names.into_iter().flat_map(|name| name.parse()).collect(), ..self }
     }
 }
 
 impl Api {
-    async fn require(&self, feature: Feature<'_>) -> Result<(), ApiError> {
+    pub(super) async fn require(&self, feature: Feature<'_>) -> Result<(), ApiError> {
         features::require(&self.store, feature)
             .await
             .map_err(no_store)?
@@ -128,17 +130,13 @@ impl Api {
             ServiceRoute::Up(name) => {
                 self.require(Feature { name: "a deployment", needs: ClusterVersion::OLDEST }).await?;
                 let submission: Submission = read(request, MAX_SUBMISSION_BYTES).await?;
-                let mut mounts = submission.stack.services.values().flat_map(|it| it.spec.mounts());
-                if !submission.options.dry_run && mounts.any(|it| it.data_file().is_some()) {
-                    self.require(Feature { name: "a writable file mount", needs: ClusterVersion(0, 3) })
-                        .await?;
-                }
                 let operation = if submission.options.dry_run { "dry run of stack" } else { "deploy stack" };
-                user.change(operation, name.as_str(), self.up(name, &submission)).await
+                user.change(operation, name.as_str(), self.up(user, name, &submission)).await
             }
             ServiceRoute::Down(name, volumes) => {
                 let deletes = *volumes == commands::Volumes::Delete;
-                let scope = Scope::of(if deletes { &VOLUMES } else { &DEFINITIONS });
+                let mut scope = Scope::of(if deletes { &VOLUMES } else { &DEFINITIONS });
+                scope.places.push(Place::Under(format!("{PREFIX}releases/{}", first_word(name))));
                 let work = self.apply(scope, |it, _| commands::down(it.catalog(), name, *volumes));
                 user.change(
                     if deletes { "remove stack and volumes" } else { "remove stack" },
@@ -152,10 +150,29 @@ impl Api {
                     self.apply(Scope::stack_of(name), |it, _| commands::scale(it.catalog(), name, *count));
                 user.change("scale service", &format!("{name} {count}"), work).await
             }
+            ServiceRoute::Releases(name) => {
+                let own = ["services", "versions", "releases"]
+                    .map(|kind| Place::Under(format!("{PREFIX}{kind}/{name}")));
+                return Ok(json(
+                    StatusCode::OK,
+                    &release::history(self.read(&own).await?.cluster.catalog(), name),
+                ));
+            }
+            ServiceRoute::RollbackStack(name, to) => {
+                user.change(
+                    "roll back stack",
+                    name.as_str(),
+                    self.roll_back(user, Target::Project(name, *to)),
+                )
+                .await
+            }
             ServiceRoute::Rollback(name, to) => {
-                let work =
-                    self.apply(Scope::of(&DEFINITIONS), |it, _| commands::rollback(it.catalog(), name, *to));
-                user.change("roll back service", name.as_str(), work).await
+                user.change(
+                    "roll back service",
+                    name.as_str(),
+                    self.roll_back(user, Target::Service(name, *to)),
+                )
+                .await
             }
             ServiceRoute::Stop(name) => {
                 let work = self.apply(Scope::stack_of(name), |it, _| lifecycle::stop(it.catalog(), name));
@@ -214,7 +231,7 @@ impl Api {
         Ok(json(StatusCode::OK, &user.change(&operation, &sources.join(" "), work).await?))
     }
 
-    fn vault(&self) -> Vault {
+    pub(super) fn vault(&self) -> Vault {
         Vault::new(self.store.clone(), self.config.clone())
     }
 
@@ -223,7 +240,8 @@ impl Api {
         let own = ["services", "versions", "replicas", "units", "states"]
             .map(|kind| format!("{PREFIX}{kind}/{name}"));
         let shared = ["secrets", "orders"].map(|kind| format!("{PREFIX}{kind}/"));
-        let places: Vec<Place> = own.into_iter().chain(shared).map(Place::Under).collect();
+        let releases = format!("{PREFIX}releases/{}", name.split('-').next().unwrap_or_default());
+        let places: Vec<Place> = own.into_iter().chain(shared).chain([releases]).map(Place::Under).collect();
         let mut excerpt = self.read(&places).await?;
         // Any machine's record may have a vote that a replica's machine is unreachable.
         if !excerpt.cluster.catalog().replicas.is_empty() {
@@ -240,7 +258,7 @@ impl Api {
     }
 
     /// Decides on the current registry and commits, again if a guard fails.
-    async fn apply<T: Clone>(
+    pub(super) async fn apply<T: Clone>(
         &self,
         scope: Scope,
         decide: impl Fn(&Cluster, Revision) -> Result<(Vec<Txn>, T), ApiError>,
@@ -261,68 +279,8 @@ impl Api {
         Err(contended("the stack"))
     }
 
-    async fn up(&self, name: &Name, submission: &Submission) -> Result<Report, ApiError> {
-        let Submission { stack, options } = submission;
-        if *name != stack.name {
-            return Err(ApiError::new(
-                400,
-                format!("the URL names the stack {name}, but the body {}", stack.name),
-            ));
-        }
-        submit::validate(stack)?;
-        let own = ["services", "versions"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{name}")));
-        let before = self.read(&own).await?.cluster;
-        let mut sealed = BTreeMap::new();
-        for (service, definition) in &stack.services {
-            let old = before.catalog().target(service).and_then(|version| version.confidential.as_ref());
-            sealed.insert(service.clone(), self.seal(old, &definition.confidential, submission).await?);
-        }
-        let decide = |cluster: &Cluster, read_at| {
-            submit::check_plain_units(cluster, stack)?;
-            let (txns, mut report) = submit::submit(cluster.catalog(), read_at, submission, &sealed)?;
-            report.warnings.extend(backup::single_copy_warning(cluster.catalog(), stack));
-            Ok((if options.dry_run { Vec::new() } else { txns }, report))
-        };
-        let mut scope =
-            Scope::of(&DEFINITIONS).with_units(stack.services.keys().map(|name| format!("{name}.service")));
-        scope.places.push(Place::Under(format!("{PREFIX}replicas/{name}")));
-        scope.places.extend(
-            stack.services.values().any(|it| !it.spec.volumes.is_empty()).then(|| Place::all("disks")),
-        );
-        let mut report = self.apply(scope, decide).await?;
-        if sealed.values().any(|it| it.id.is_some()) && !self.vault().encrypts().map_err(unavailable)? {
-            report.warnings.push(UNENCRYPTED.to_owned());
-        }
-        if store_prefixes::of(stack).next().is_some() && !self.vault().encrypts().map_err(unavailable)? {
-            report.warnings.push(UNAUTHENTICATED.to_owned());
-        }
-        Ok(report)
-    }
-
-    /// Compares by decrypting: a hash in the registry would let viewers guess passwords.
-    async fn seal(
-        &self,
-        old: Option<&SecretId>,
-        new: &Confidential,
-        submission: &Submission,
-    ) -> Result<Sealed, ApiError> {
-        let before = self.readable(old).await?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let before: Confidential = before.unwrap_or_default();
-        let (id, envelope) = if *new == Confidential::default() {
-            (None, None)
-        } else if *new == before {
-            (old.cloned(), None)
-        } else if submission.options.dry_run {
-            ("new".parse().ok(), None)
-        } else {
-            let bytes = serde_json::to_vec(new).expect("it has only string keys");
-            Some(self.vault().seal(&bytes).await.map_err(unavailable)?).unzip()
-        };
-        Ok(Sealed { id, envelope, before })
-    }
-
     /// A value, unless it is lost. Submitting it again is the remedy for that.
-    async fn readable(&self, id: Option<&SecretId>) -> Result<Option<Vec<u8>>, ApiError> {
+    pub(super) async fn readable(&self, id: Option<&SecretId>) -> Result<Option<Vec<u8>>, ApiError> {
         let Some(id) = id else { return Ok(None) };
         match self.vault().open(id).await {
             Err(secrets::Error::Corrupt | secrets::Error::UnknownKey(_)) => Ok(None),
@@ -337,6 +295,10 @@ impl Api {
             return Err(refuse(format!(
                 "the name is reserved for ACME; name your own certificate {OWN_PREFIX}NAME"
             )));
+        }
+        if login::is_scoped(name) {
+            self.require(Feature { name: "a login for a path or a project", needs: ClusterVersion(0, 3) })
+                .await?;
         }
         let parsed = name.as_str().starts_with(OWN_PREFIX).then(|| certificates::parse(&value));
         let certificate = parsed.transpose().map_err(refuse)?.map(|(certificate, _)| certificate);
@@ -368,8 +330,10 @@ impl Api {
         let Some((service, number)) = unit.prefix().parse::<Name>().ok().zip(number) else {
             return Ok(Cluster::default());
         };
+        let releases = Place::Under(format!("{PREFIX}releases/{}", first_word(&service)));
         let keys = [CatalogKey::Replica(service.clone(), number), CatalogKey::Service(service)];
-        let snapshot = self.store.read_together(&keys.map(|key| Place::Key(key.into()))).await;
+        let [replica, service] = keys.map(|key| Place::Key(key.into()));
+        let snapshot = self.store.read_together(&[replica, service, releases]).await;
         Ok(Cluster::from_entries(snapshot.map_err(no_store)?.entries))
     }
 
@@ -391,7 +355,7 @@ pub(super) async fn read<T: DeserializeOwned>(
         .map_err(|error| ApiError::new(400, format!("unable to decode body: {error}")))
 }
 
-fn unavailable(error: secrets::Error) -> ApiError {
+pub(super) fn unavailable(error: secrets::Error) -> ApiError {
     match error {
         secrets::Error::Store(error) => no_store(error),
         other => ApiError::new(500, format!("cannot encrypt secrets: {other}")),

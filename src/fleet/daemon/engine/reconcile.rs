@@ -158,7 +158,7 @@ impl Leader<'_> {
         let mut steps = self.plan(|planner, now| planner.plan_services(&mirror.cluster, term, now));
         let now_unix_s = proa_base::utc::now_unix_s();
         if std::mem::replace(&mut self.scheduled_unix_s, now_unix_s) != now_unix_s {
-            steps.extend(schedule::steps(mirror.cluster.catalog(), now_unix_s));
+            steps.extend(schedule::steps(mirror.cluster.catalog(), now_unix_s, schedule::zones()));
         }
         let commits: Vec<_> = steps.iter().map(|step| commit(store, step)).collect();
         let committed: Vec<bool> =

@@ -28,6 +28,10 @@ pub enum ServiceRoute {
     Scale(Name, u32),
     /// `POST /services/NAME/rollback[?to=VERSION]`.
     Rollback(Name, Option<u32>),
+    /// `GET /stacks/NAME/releases`.
+    Releases(Name),
+    /// `POST /stacks/NAME/rollback[?to=RELEASE]`.
+    RollbackStack(Name, Option<u32>),
     /// `POST /services/NAME/stop`.
     Stop(Name),
     /// `POST /services/NAME/start`.
@@ -76,6 +80,10 @@ pub(super) fn route(method: &Method, parts: &[&str], query: &Query) -> Result<Se
         }
         ("POST", ["services", name, "rollback"]) => {
             ServiceRoute::Rollback(named(name)?, parameter(query, "to")?)
+        }
+        ("GET", ["stacks", name, "releases"]) => ServiceRoute::Releases(named(name)?),
+        ("POST", ["stacks", name, "rollback"]) => {
+            ServiceRoute::RollbackStack(named(name)?, parameter(query, "to")?)
         }
         ("POST", ["services", name, "stop"]) => ServiceRoute::Stop(named(name)?),
         ("POST", ["services", name, "start"]) => ServiceRoute::Start(named(name)?),

@@ -22,7 +22,7 @@ impl<'a> Reference<'a> {
     }
 
     /// The repository with its registry, by Docker's rules.
-    fn repository(&self) -> String {
+    pub fn repository(&self) -> String {
         let path = match self.name.split_once('/') {
             Some(("docker.io" | "index.docker.io", path)) => path,
             Some((host, _)) if host == "localhost" || host.contains(['.', ':']) => {

@@ -13,6 +13,7 @@ use super::name::Name;
 use super::records::{
     CatalogKey, Replica, SecretId, SecretRecord, ServiceRecord, Version, VolumeRecord, replica_key,
 };
+use super::release::Release;
 use super::store_prefixes::Owners;
 use crate::cluster::remove_member;
 use crate::registry::{Entry, Millis, Revision};
@@ -42,6 +43,8 @@ pub struct Catalog {
     pub services: BTreeMap<Name, Stored<ServiceRecord>>,
     /// Their versions, by service and number.
     pub versions: BTreeMap<(Name, u32), Stored<Version>>,
+    /// The releases of their stacks, by stack and number.
+    pub releases: BTreeMap<(Name, u32), Stored<Release>>,
     /// Their replicas, by service and instance number.
     pub replicas: BTreeMap<(Name, u32), Stored<Replica>>,
     /// Volumes and pins, by ID.
@@ -76,6 +79,7 @@ impl Catalog {
         let problem = match key.clone() {
             CatalogKey::Service(name) => set(&mut self.services, name, entry),
             CatalogKey::Version(name, number) => set(&mut self.versions, (name, number), entry),
+            CatalogKey::Release(name, number) => set(&mut self.releases, (name, number), entry),
             CatalogKey::Replica(name, number) => self.set_replica((name, number), entry),
             CatalogKey::Volume(id) => set(&mut self.volumes, id, entry),
             CatalogKey::Disk(machine) => set(&mut self.disks, machine, entry),
@@ -136,6 +140,37 @@ impl Catalog {
     /// A service's versions, oldest first.
     pub fn versions_of(&self, service: &Name) -> impl DoubleEndedIterator<Item = (u32, &Version)> + use<'_> {
         numbered(&self.versions, service)
+    }
+
+    /// The services of a stack. Their names start with its name.
+    pub fn services_of<'a>(
+        &'a self,
+        stack: &'a Name,
+    ) -> impl Iterator<Item = (&'a Name, &'a Stored<ServiceRecord>)> {
+        let named =
+            self.services.range(stack..).take_while(|(name, _)| name.as_str().starts_with(stack.as_str()));
+        named.filter(move |(_, it)| it.stack == *stack)
+    }
+
+    /// The direct and indirect dependencies of a service.
+    pub fn dependencies<'a>(&'a self, service: &'a Name) -> BTreeSet<&'a Name> {
+        let (mut found, mut queue) = (BTreeSet::new(), vec![service]);
+        while let Some(name) = queue.pop() {
+            let direct = self.target(name).into_iter().flat_map(|it| it.spec.depends_on.keys());
+            queue.extend(direct.filter(|it| found.insert(*it)));
+        }
+        found
+    }
+
+    /// A stack's stored releases, oldest first.
+    pub fn releases_of(&self, stack: &Name) -> impl DoubleEndedIterator<Item = (u32, &Release)> + use<'_> {
+        numbered(&self.releases, stack)
+    }
+
+    /// The last of them.
+    pub fn latest_release(&self, stack: &Name) -> Option<(u32, &Stored<Release>)> {
+        let (number, _) = self.releases_of(stack).next_back()?;
+        Some((number, &self.releases[&(stack.clone(), number)]))
     }
 
     /// A service's replicas, oldest first.

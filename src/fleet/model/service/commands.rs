@@ -1,13 +1,12 @@
-//! The transactions of `scale`, `rollback`, `down`, `unpin` and `secret`.
+//! The transactions of `scale`, `down`, `unpin` and `secret`.
 
 use super::catalog::Catalog;
 use super::name::Name;
-use super::ports::Ports;
-use super::records::{CatalogKey, Cause, Phase, SecretRecord, ServiceRecord, Version, VolumeRecord};
+use super::records::{CatalogKey, Phase, SecretRecord, ServiceRecord, Version, VolumeRecord};
 use super::submit::{Change, Report, check_count, merge};
 use super::volumes::{self, operations};
 pub use super::volumes::{decisions::unpin, replicas::replace};
-use super::{sidecars, status, store_prefixes};
+use super::{release, sidecars, status};
 use crate::api::ApiError;
 use crate::cluster::Cluster;
 use crate::registry::Key;
@@ -101,39 +100,6 @@ pub fn scale(catalog: &Catalog, name: &Name, replicas: u32) -> Outcome {
     Ok((vec![txn], report))
 }
 
-/// Deploys an earlier version again, with its image digest and secrets. By default, this cancels the
-/// deployment in progress or else reverts the last one.
-///
-/// # Errors
-/// 404 for an unknown service or version, 409 if there is none to return to or its ports are taken.
-pub fn rollback(catalog: &Catalog, name: &Name, to: Option<u32>) -> Outcome {
-    let (mut record, target) = existing(catalog, name)?;
-    let conflict = |reason: String| ApiError::new(409, format!("cannot roll back {name}: {reason}"));
-    let number = to.or(if record.is_deploying() { record.stable } else { record.previous });
-    let number = number.ok_or_else(|| conflict("no earlier version was deployed successfully".to_owned()))?;
-    let unknown =
-        || ApiError::new(404, format!("{name} has no version {number}; see fleetctl history {name}"));
-    let old = catalog.version(name, number).ok_or_else(unknown)?;
-    operations::check_idle(catalog, &[old.spec.all_sources(), target.spec.all_sources()].concat())?;
-    let submission = catalog.services[name].revision.0;
-    let mut version = Version { cause: Cause::Rollback(number), submission, restart_of: None, ..old.clone() };
-    check_count(name, &version.spec, record.stopped.unwrap_or(record.replicas))?;
-    Ports::except(catalog, |other| other == name).claim(name, &mut version.spec.network).map_err(conflict)?;
-    store_prefixes::check(catalog, &record.stack, version.spec.store_prefixes.iter()).map_err(conflict)?;
-    record.attempted_secrets = catalog.resolve_secrets(&version.spec.secrets).unwrap_or_default();
-    let is_cancel = record.stable == Some(number);
-    if is_cancel {
-        record = ServiceRecord { target: number, failure: None, network: old.spec.network.clone(), ..record };
-    }
-    let changes =
-        vec![Change::new(name, format!("roll back to version {number}"), &[number, record.last_version + 1])];
-    let warnings = volumes::writes(&target.spec).then(|| status::data_warning(name)).into_iter().collect();
-    Ok((
-        merge(catalog, vec![write_service(catalog, name, record, (!is_cancel).then_some(&version))]),
-        Report { changes, warnings },
-    ))
-}
-
 /// The fate of a stack's volumes in [`down`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Volumes {
@@ -180,11 +146,13 @@ fn plan_down(
     };
     let (mut txns, mut report) = (volumes::update_ownership(catalog, stack, is_owned), Report::default());
     for (service, record) in catalog.services.iter().filter(|(service, _)| is_removed(service)) {
-        let removing = ServiceRecord { removing: true, ..record.record.clone() };
-        txns.extend((!record.removing).then(|| write_service(catalog, service, removing, None)));
+        let removing = ServiceRecord { removing: true, keeps_versions: false, ..record.record.clone() };
+        txns.extend((removing != record.record).then(|| write_service(catalog, service, removing, None)));
         report.changes.push(Change::new(service, "remove", &[]));
     }
-    if !is_stack {
+    if is_stack {
+        txns.extend(Some(release::remove_all(catalog, stack)).filter(|it| !it.ops.is_empty()));
+    } else {
         report.warnings.extend(sidecars::removal_warnings(catalog, name));
     }
     // A stateful service that was scaled down is no user of the other slots' data.
@@ -235,7 +203,7 @@ pub fn set_secret(cluster: &Cluster, name: &Name, record: &SecretRecord, envelop
             Change::new(user, format!("update (secrets: {name})"), &[catalog.services[user].last_version + 1])
         })
         .collect();
-    (vec![Txn { guards: Vec::new(), ops }], Report { changes, warnings: Vec::new() })
+    (vec![Txn { guards: Vec::new(), ops }], Report { changes, ..Report::default() })
 }
 
 /// Removes a secret.

@@ -61,6 +61,9 @@ pub struct Container {
     /// The time between the stop signal and SIGKILL; 10 s if absent.
     #[serde(skip_serializing_if = "is_default")]
     pub stop_timeout_ms: Option<u64>,
+    /// The time after which a run of a job is stopped, and fails.
+    #[serde(skip_serializing_if = "is_default")]
+    pub time_limit_ms: Option<u64>,
     /// Whether [`Confidential::readiness`] is set.
     #[serde(skip_serializing_if = "is_default")]
     pub has_readiness_check: bool,

@@ -35,6 +35,8 @@ pub fn run(instance: &Instance) -> Vec<UnitOption> {
     if instance.network.needs_netd() {
         options.extend(["Wants", "After"].map(|name| option("Unit", name, "netd.service")));
     }
+    // A job's unit is starting until it has exited.
+    let time_limit = instance.container.time_limit_ms.map_or("infinity".to_owned(), |it| format!("{it}ms"));
     options.extend([
         option("Service", "Type", "notify"),
         option("Service", "ExecStart", format!("{PROGRAM} run %y")),
@@ -43,7 +45,7 @@ pub fn run(instance: &Instance) -> Vec<UnitOption> {
         // The container's first process decides what the loss of another one means, as in Docker.
         option("Service", "OOMPolicy", "continue"),
         option("Service", "KillMode", "mixed"),
-        option("Service", "TimeoutStartSec", "infinity"),
+        option("Service", "TimeoutStartSec", time_limit),
         option("Service", "TimeoutStopSec", format!("{}ms", stop_limit_ms(&instance.container))),
     ]);
     if instance.container.has_pre_stop {

@@ -21,6 +21,7 @@ pub(super) fn fields(
             ("container options", a.options != b.options),
             ("mounts", a.mounts != b.mounts),
             ("restart policy", a.restart != b.restart),
+            ("time limit", a.time_limit_ms != b.time_limit_ms),
         ],
         (a, b) => vec![("unit file", a != b)],
     };
@@ -41,7 +42,10 @@ pub(super) fn fields(
         ("stateful", a.stateful != b.stateful),
         ("schedule", a.schedule != b.schedule),
         ("placement", a.placement != b.placement),
-        ("update policy", (a.update, a.rollback) != (b.update, b.rollback)),
+        (
+            "update policy",
+            (a.update, a.rollback, a.shares_volumes) != (b.update, b.rollback, b.shares_volumes),
+        ),
         ("dependencies", a.depends_on != b.depends_on),
     ]);
     let mut fields: Vec<String> =

@@ -73,8 +73,13 @@ pub fn stack(unit: &UnitName, file: &UnitFile) -> Result<Stack, String> {
     if replicas.is_some() && asks.global {
         return Err("Replicas cannot be used with Global".to_owned());
     }
-    let definition =
-        Definition { replicas, spec, confidential: Confidential::default(), backup: Default::default() };
+    let definition = Definition {
+        replicas,
+        spec,
+        confidential: Confidential::default(),
+        backup: Default::default(),
+        auto_update: None,
+    };
     Ok(Stack { name: name.clone(), services: BTreeMap::from([(name, definition)]) })
 }
 

@@ -111,6 +111,10 @@ impl Services {
                 self.is_upkeep_due |= catalog
                     .versions_of(name)
                     .any(|(_, it)| volumes::has_data(&it.spec) || !it.spec.store_prefixes.is_empty());
+                self.is_upkeep_due |= catalog.services.get(name).is_some_and(|it| {
+                    let is_open = catalog.latest_release(&it.stack).is_some_and(|it| it.1.state.is_open());
+                    it.removing || (is_open && (!it.is_deploying() || it.failure.is_some()))
+                });
                 // It may have become readable, or have ceased to be.
                 self.is_upkeep_due |= catalog.unreadable.contains(key);
             }
@@ -125,6 +129,9 @@ impl Services {
             CatalogKey::Version(name, _) => {
                 self.dirty.insert(name.clone());
                 self.index.stale.extend(catalog.replicas_of(name).map(|(_, it)| it.machine));
+            }
+            CatalogKey::Release(stack, _) => {
+                self.dirty.extend(catalog.services_of(stack).map(|it| it.0.clone()))
             }
             CatalogKey::Volume(_) | CatalogKey::Operation(_) => self.notify(&Topic::Volumes),
             CatalogKey::Secret(_) => self.notify(&Topic::Secrets),

@@ -76,7 +76,7 @@ pub fn restart(catalog: &Catalog, name: &Name, now_unix_s: u64) -> Outcome {
         return start(catalog, name, now_unix_s);
     }
     let (txn, change) = redeploy(catalog, name, record, target)?;
-    Ok((vec![txn], Report { changes: vec![change], warnings: Vec::new() }))
+    Ok((vec![txn], Report { changes: vec![change], ..Report::default() }))
 }
 
 fn redeploy(

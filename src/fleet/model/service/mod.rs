@@ -1,5 +1,6 @@
 //! Services: a template, a replica count and a history of versions, which a planner turns into units.
 
+pub mod auto_update;
 pub mod backup;
 pub mod catalog;
 pub mod certificates;
@@ -7,6 +8,7 @@ pub mod commands;
 pub mod container;
 pub mod container_unit;
 mod difference;
+pub mod features;
 pub mod from_unit;
 pub(crate) mod incremental;
 pub mod lifecycle;
@@ -20,6 +22,7 @@ mod placement;
 pub mod plan;
 mod ports;
 pub mod records;
+pub mod release;
 mod rollout;
 pub mod route;
 pub mod route_policy;
@@ -31,6 +34,7 @@ pub mod stateful;
 pub mod status;
 pub mod store_prefixes;
 pub mod submit;
+pub mod tags;
 pub mod template;
 pub mod unit_usage;
 pub mod unsafe_defaults;

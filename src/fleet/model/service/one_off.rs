@@ -17,6 +17,7 @@ pub fn derive(service: &Definition) -> Result<Definition, &'static str> {
         global: false,
         at_most_once: false,
         schedule: None,
+        shares_volumes: false,
         ..service.spec.clone()
     };
     let Workload::Container(container) = &mut spec.workload else { return Err("it is not a container") };
@@ -24,7 +25,7 @@ pub fn derive(service: &Definition) -> Result<Definition, &'static str> {
         return Err("each of its replicas has its own data; use fleetctl exec");
     }
     container.restart = Restart { condition: RestartCondition::Never, ..Restart::default() };
-    (container.has_readiness_check, container.has_pre_stop) = (false, false);
+    (container.has_readiness_check, container.has_pre_stop, container.time_limit_ms) = (false, false, None);
     container.options.retain(|it| !["--tty", "--interactive"].contains(&it.as_str()));
     spec.network.ports.clear();
     spec.network.routes.clear();
@@ -32,5 +33,11 @@ pub fn derive(service: &Definition) -> Result<Definition, &'static str> {
     let Confidential { environment, labels, entrypoint, command, files, .. } = service.confidential.clone();
     let confidential =
         Confidential { environment, labels, entrypoint, command, files, ..Confidential::default() };
-    Ok(Definition { replicas: Some(1), spec, confidential, backup: service.backup.clone() })
+    Ok(Definition {
+        replicas: Some(1),
+        spec,
+        confidential,
+        backup: service.backup.clone(),
+        auto_update: None,
+    })
 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `services/<service>` | [`ServiceRecord`] | API and engine |
 //! | `versions/<service>/<number>` | [`Version`] | API and engine |
+//! | `releases/<stack>/<number>` | [`super::release::Release`] | API, engine and `proad worker` |
 //! | `replicas/<service>/<number>` | [`Replica`] | engine |
 //! | `volumes/<id>` | [`VolumeRecord`] | engine and API |
 //! | `disks/<machine>` | [`proa_volume_model::disk::Disk`] | `proad worker`, engine and API |
@@ -36,6 +37,7 @@ pub type SecretId = Name;
 pub enum CatalogKey {
     Service(Name),
     Version(Name, u32),
+    Release(Name, u32),
     Replica(Name, u32),
     Volume(String),
     Disk(MachineId),
@@ -55,6 +57,7 @@ impl CatalogKey {
         Some(match parts {
             ["services", name] => Self::Service(name.parse().ok()?),
             ["versions", name, number] => Self::Version(name.parse().ok()?, number.parse().ok()?),
+            ["releases", name, number] => Self::Release(name.parse().ok()?, number.parse().ok()?),
             ["replicas", name, number] => Self::Replica(name.parse().ok()?, number.parse().ok()?),
             ["volumes", id @ ..] => Self::Volume(id.join("/")),
             ["disks", machine] => Self::Disk(machine.parse().ok()?),
@@ -77,6 +80,7 @@ impl fmt::Display for CatalogKey {
         match self {
             Self::Service(name) => write!(f, "services/{name}"),
             Self::Version(name, number) => write!(f, "versions/{name}/{number}"),
+            Self::Release(name, number) => write!(f, "releases/{name}/{number}"),
             Self::Replica(name, number) => write!(f, "replicas/{name}/{number}"),
             Self::Volume(id) => write!(f, "volumes/{id}"),
             Self::Disk(machine) => write!(f, "disks/{machine}"),
@@ -147,9 +151,51 @@ pub struct ServiceRecord {
     /// The runs of a scheduled job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runs: Option<super::schedule::Runs>,
+    /// Whether its versions outlast its removal, because a rollback may bring it back.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeps_versions: bool,
+    /// The version of a job that counts as completed without a run, because a rollback has returned to it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skipped_run: Option<u32>,
+    /// The checks for a new image.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub auto_update: Option<super::auto_update::AutoUpdate>,
 }
 
 impl ServiceRecord {
+    /// The record of a service that does not exist yet. Its numbers continue after the versions that were kept.
+    pub(crate) fn new(catalog: &super::catalog::Catalog, stack: &Name, name: &Name) -> Self {
+        Self {
+            stack: stack.clone(),
+            replicas: 1,
+            global: None,
+            target: 0,
+            stable: None,
+            previous: None,
+            last_version: catalog.versions_of(name).next_back().map_or(0, |it| it.0),
+            last_instance: 0,
+            attempted_secrets: BTreeMap::new(),
+            failure: None,
+            waiting: None,
+            skipped_dependencies: BTreeMap::new(),
+            removing: false,
+            network: Default::default(),
+            backup: Default::default(),
+            stopped: None,
+            runs: None,
+            keeps_versions: false,
+            skipped_run: None,
+            auto_update: None,
+        }
+    }
+
+    /// Makes the stable version the target again. Secrets that have changed since then are deployed next.
+    pub(crate) fn cancel(&mut self, stable: u32, version: &Version) {
+        self.target = stable;
+        self.network = version.spec.network.clone();
+        self.attempted_secrets.clone_from(&version.secrets);
+    }
+
     /// Makes `version` the target under a new number, and returns that number.
     pub(crate) fn deploy(&mut self, version: &Version) -> u32 {
         self.last_version += 1;
@@ -230,6 +276,13 @@ pub struct Version {
     pub restart_of: Option<u32>,
     /// A store revision that the versions of one command have in common.
     pub submission: i64,
+}
+
+impl Version {
+    /// Whether both run the same image with the same settings. The values of named secrets do not count.
+    pub fn has_definition_of(&self, other: &Self) -> bool {
+        (&self.spec, &self.confidential, &self.image) == (&other.spec, &other.confidential, &other.image)
+    }
 }
 
 /// The cause of a new version.

@@ -2,6 +2,7 @@
 //!
 //! A slot has one current replica and at most one replacement, besides replicas that are stopping.
 
+mod images;
 mod pins;
 mod progress;
 mod replacement;
@@ -9,7 +10,7 @@ mod runs;
 mod stateful;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::catalog::{Catalog, Stored};
 use super::name::Name;
@@ -18,6 +19,7 @@ use super::plan::{Context, Step};
 use super::records::{
     CatalogKey, Cause, Failure, Phase, Replica, ServiceRecord, Version, Waiting, unit_name,
 };
+use super::release::State;
 use super::spec::{Condition, FailureAction, UpdatePolicy};
 use super::volumes;
 use writes::Writes;
@@ -79,7 +81,11 @@ impl<'p, 'a> Rollout<'p, 'a> {
             self.context.inputs.is_polling.set(true);
         } else if self.record.removing {
             self.live().into_iter().for_each(|number| self.stop(number, "the service is being removed"));
-        } else if !self.deploy_changed_secrets() && !self.adopt_image_volumes() {
+        } else if !(self.adopt_digest()
+            || self.skip_run()
+            || self.deploy_changed_secrets()
+            || self.adopt_image_volumes())
+        {
             self.detect_failure();
             self.yield_to_operations();
             self.advance();
@@ -88,8 +94,8 @@ impl<'p, 'a> Rollout<'p, 'a> {
             if is_complete && self.record.is_deploying() {
                 self.log(format!("version {} is deployed", self.record.target));
                 let replaced = self.record.stable.replace(self.record.target);
-                // A rollback after a restart must not return to the same definition.
-                if replaced != self.target().restart_of {
+                // A rollback after a restart or a changed secret must not return to the same definition.
+                if replaced.is_none_or(|it| !self.version(it).has_definition_of(self.target())) {
                     self.record.previous = replaced;
                 }
                 self.record.failure = None;
@@ -104,22 +110,12 @@ impl<'p, 'a> Rollout<'p, 'a> {
     fn has_stopping_dependent(&self) -> bool {
         let is_alive = |it: &Replica| self.context.cluster.machines().contains_key(&it.machine);
         // Rollbacks of single services can create a cycle.
-        let own = self.dependencies(self.name);
+        let own = self.catalog.dependencies(self.name);
         let mut others = self.catalog.services.iter().filter(|(name, it)| it.removing && !own.contains(name));
         others.any(|(name, _)| {
             self.catalog.replicas_of(name).any(|(_, it)| is_alive(it))
-                && self.dependencies(name).contains(self.name)
+                && self.catalog.dependencies(name).contains(self.name)
         })
-    }
-
-    /// The direct and indirect dependencies of a service.
-    fn dependencies(&self, name: &'a Name) -> BTreeSet<&'a Name> {
-        let (mut found, mut queue) = (BTreeSet::new(), vec![name]);
-        while let Some(name) = queue.pop() {
-            let direct = self.catalog.target(name).into_iter().flat_map(|it| it.spec.depends_on.keys());
-            queue.extend(direct.filter(|it| found.insert(*it)));
-        }
-        found
     }
 
     fn version(&self, number: u32) -> &'a Version {
@@ -169,6 +165,13 @@ impl<'p, 'a> Rollout<'p, 'a> {
 
     fn deploy_changed_secrets(&mut self) -> bool {
         let Some(secrets) = self.catalog.changed_secrets(self.name) else { return false };
+        // A new version would clear the failure before the release has seen it.
+        let release = self.catalog.latest_release(&self.stored.stack);
+        let member =
+            release.filter(|it| it.1.state == State::Deploying).and_then(|it| it.1.services.get(self.name));
+        if self.record.failure.is_some() && member.is_some_and(|it| self.record.stable < Some(it.version)) {
+            return false;
+        }
         let revisions = secrets.keys().map(|name| self.catalog.secrets[name].revision.0);
         let submission = revisions.max().unwrap_or(0);
         self.record.attempted_secrets.clone_from(&secrets);
@@ -209,9 +212,13 @@ impl<'p, 'a> Rollout<'p, 'a> {
 
     fn return_to_stable(&mut self) {
         if let Some(stable) = self.record.stable {
-            self.record.target = stable;
-            self.record.network = self.target().spec.network.clone();
-            if volumes::writes(&self.target().spec) && !self.target().spec.stateful {
+            let (attempted, failed) = (self.record.attempted_secrets.clone(), self.target());
+            self.record.cancel(stable, self.version(stable));
+            // Only then is a new secret's value known to be at fault.
+            if failed.has_definition_of(self.target()) {
+                self.record.attempted_secrets = attempted;
+            }
+            if volumes::has_one_writer(&self.target().spec) && !self.target().spec.stateful {
                 self.record.replicas = self.record.replicas.min(1);
             }
         }
@@ -281,6 +288,8 @@ impl<'p, 'a> Rollout<'p, 'a> {
         let is_used = |number: &u32| {
             [Some(target), stable, previous].contains(&Some(*number))
                 || self.replicas.values().any(|replica| replica.version == *number)
+                || (self.catalog.releases_of(&self.stored.stack))
+                    .any(|(_, it)| it.services.get(self.name).is_some_and(|it| it.version == *number))
         };
         let mut old = self.catalog.versions_of(self.name).map(|(number, _)| number).rev().skip(HISTORY);
         if let Some(number) = old.find(|number| !is_used(number)) {

@@ -29,6 +29,9 @@ pub struct Definition {
     /// The settings for scheduled backups.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub backup: Policy,
+    /// The schedule of its automatic image updates.
+    #[serde(default, rename = "autoUpdate", skip_serializing_if = "super::is_default")]
+    pub auto_update: Option<String>,
 }
 
 /// The public part of one version of a service.
@@ -55,6 +58,9 @@ pub struct Spec {
     pub rollback: Option<UpdatePolicy>,
     /// Local data that pins the service to one machine.
     pub volumes: BTreeSet<Volume>,
+    /// Its replicas may write to those volumes at the same time, because its file asks for several or for start-first.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub shares_volumes: bool,
     /// Services that must reach a condition before a deployment of this one begins.
     pub depends_on: BTreeMap<Name, Condition>,
     /// Secrets of `fleetctl secret set` that the replicas receive.
@@ -208,7 +214,7 @@ pub struct UpdatePolicy {
     pub monitor_ms: u64,
     /// The time within which a new replica must become healthy, once its image is present.
     pub timeout_ms: u64,
-    /// Stops an old replica before its replacement starts. Implied by a writable volume.
+    /// Stops an old replica before its replacement starts. Implied by a volume with one writer.
     pub stop_first: bool,
     /// The reaction to a failed replica.
     pub on_failure: FailureAction,

@@ -74,6 +74,12 @@ pub struct ServiceStatus {
     /// The runs of a scheduled job.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub runs: Option<Runs>,
+    /// The latest release of its stack.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub release: Option<super::release::Summary>,
+    /// Its checks for a new image.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub auto_update: Option<super::auto_update::AutoUpdate>,
 }
 
 /// One HTTP route.
@@ -274,6 +280,8 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         exited: state == State::Completed && is_server(catalog, name, spec),
         job: spec.job,
         one_off: spec.one_off,
+        release: super::release::Summary::of(catalog, &record.stack),
+        auto_update: record.auto_update.clone(),
         runs: spec
             .schedule
             .clone()

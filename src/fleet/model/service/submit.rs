@@ -10,12 +10,14 @@ use super::container::{Confidential, PullPolicy, RestartCondition};
 use super::name::Name;
 use super::ports::Ports;
 use super::records::{CatalogKey, Cause, Phase, SecretId, ServiceRecord, Version};
+use super::release::{self, Request, origin::Origin};
 use super::route::MAX_ROUTES;
 use super::spec::{Definition, Spec, Stack, Workload};
-use super::{difference, schedule, stateful, store_prefixes, template, volumes};
+use super::tags::{self, Tags};
+use super::{auto_update::AutoUpdate, difference, schedule, stateful, store_prefixes, template, volumes};
 use crate::api::ApiError;
 use crate::cluster::Cluster;
-use crate::registry::{Key, Revision};
+use crate::registry::Key;
 use crate::txn::{MAX_TXN_OPS, Op, Txn, json, put, unchanged};
 use crate::unit_file::UnitFile;
 
@@ -35,6 +37,9 @@ const MAX_SERVICES: usize = 500;
 const MAX_SPEC_BYTES: usize = 128 << 10;
 /// The size up to which transactions are merged. The store accepts 1.5 MiB.
 const MAX_TXN_BYTES: usize = 1 << 20;
+
+/// The summary of a change that depends on a pull.
+pub(super) const PULL: &str = "update if the image has changed";
 
 /// The body of `PUT /stacks/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +69,8 @@ pub struct Options {
     pub no_deps: bool,
     /// Services that the file has but its profiles disable. They are not orphans.
     pub inactive: Vec<Name>,
+    /// The checkout of the files.
+    pub origin: Option<Origin>,
 }
 
 /// The response to a request that changes services.
@@ -74,6 +81,9 @@ pub struct Report {
     pub changes: Vec<Change>,
     /// Warnings for the user.
     pub warnings: Vec<String>,
+    /// The number of the release that deploys the changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<u32>,
 }
 
 /// The effect of a request on one service.
@@ -120,11 +130,13 @@ pub fn validate(stack: &Stack) -> Result<(), ApiError> {
     if stack.services.len() > MAX_SERVICES {
         return Err(ApiError::new(400, format!("a stack can have at most {MAX_SERVICES} services")));
     }
-    for (name, Definition { replicas, spec, confidential, .. }) in &stack.services {
+    for (name, Definition { replicas, spec, confidential, auto_update, .. }) in &stack.services {
         let refuse = |reason: String| ApiError::new(400, format!("service {name}: {reason}"));
         check_count(name, spec, replicas.unwrap_or(1))?;
         stateful::validate(stack, spec).map_err(refuse)?;
-        schedule::validate(spec).map_err(refuse)?;
+        schedule::validate(spec)
+            .and(auto_update.as_deref().map_or(Ok(()), schedule::check))
+            .map_err(refuse)?;
         if !name.as_str().starts_with(stack.name.as_str()) {
             return Err(refuse(format!("the name must start with the stack's name, {}", stack.name)));
         }
@@ -178,9 +190,9 @@ pub(super) fn check_count(name: &Name, spec: &Spec, count: u32) -> Result<(), Ap
         _ if spec.stateful && count > stateful::MAX_REPLICAS => {
             format!("a stateful service can have at most {}", stateful::MAX_REPLICAS)
         }
-        Some(volume) if count > 1 && !spec.global && !spec.stateful => {
+        Some(volume) if count > 1 && !spec.global && !spec.stateful && !spec.shares_volumes => {
             format!(
-                "it writes to the volume {}, so it can have only one; use tmpfs for temporary files, or make it stateful",
+                "it writes to the volume {}, so it can have only one, unless its Compose file sets deploy.replicas or makes it stateful",
                 volume.source
             )
         }
@@ -209,7 +221,7 @@ fn dependency_order(stack: &Stack) -> Result<Vec<&Name>, ApiError> {
 /// 409 for a conflict with the cluster's services, ports or secrets.
 pub fn submit(
     catalog: &Catalog,
-    read_at: Revision,
+    request: &Request,
     submission: &Submission,
     sealed: &BTreeMap<Name, Sealed>,
 ) -> Result<(Vec<Txn>, Report), ApiError> {
@@ -220,7 +232,7 @@ pub fn submit(
     let (mut txns, removed) = orphans(catalog, submission, &mut report)?;
     let specs: Vec<&Spec> = stack.services.values().map(|it| &it.spec).collect();
     txns.extend(volumes::update_ownership(catalog, &stack.name, |it| volumes::is_owned(it, &specs)));
-    let mut ports = Ports::of(catalog, stack, &removed);
+    let (mut ports, tags) = (Ports::of(catalog, stack, &removed), Tags::of(catalog, submission));
     for name in dependency_order(stack)? {
         let conflict = |reason: String| ApiError::new(409, format!("service {name}: {reason}"));
         let (definition, sealed) = (&stack.services[name], sealed.get(name).cloned().unwrap_or_default());
@@ -237,9 +249,15 @@ pub fn submit(
         if sealed.id.is_some() && sealed.envelope.is_none() && !is_referenced && !options.dry_run {
             return Err(conflict("it was modified concurrently; try again".to_owned()));
         }
-        let confidential = sealed.id.clone();
-        let mut version =
-            Version { spec, confidential, secrets, submission: read_at.0, ..Version::default() };
+        let (confidential, image) = (sealed.id.clone(), tags.deployed(&spec));
+        let mut version = Version {
+            spec,
+            confidential,
+            secrets,
+            submission: request.read_at.0,
+            image,
+            ..Version::default()
+        };
         if let Some(old) = catalog.target(name) {
             let count = definition
                 .replicas
@@ -248,13 +266,15 @@ pub fn submit(
             volumes::image::inherit(&mut version, old, (&stack.name, name), count);
         }
         report.warnings.extend(volumes::deploy::check(catalog, submission, name, &version.spec)?);
-        let (txn, mut change) = update(catalog, stack, name, &mut version, &sealed, options)?;
+        let (txn, mut change) = update(catalog, stack, name, &mut version, &sealed, (options, &tags))?;
         if options.dry_run {
             change.unit = UnitFile::of_checked(template::workload(&stack.name, name, &version, 1)).text();
         }
         txns.extend(txn);
         report.changes.push(change);
     }
+    let cause = (release::Cause::Up, options.origin.clone());
+    release::record(catalog, (&stack.name, request), cause, &mut txns, &mut report);
     Ok((merge(catalog, txns), report))
 }
 
@@ -285,10 +305,11 @@ fn update(
     name: &Name,
     version: &mut Version,
     sealed: &Sealed,
-    options: &Options,
+    (options, tags): (&Options, &Tags),
 ) -> Result<(Option<Txn>, Change), ApiError> {
     let (definition, old) = (&stack.services[name], catalog.services.get(name));
-    let mut record = old.map_or_else(|| new_record(&stack.name), |old| old.record.clone());
+    let mut record =
+        old.map_or_else(|| ServiceRecord::new(catalog, &stack.name, name), |old| old.record.clone());
     let mut effects = Vec::new();
     let stopped = record.stopped.take();
     record.replicas = stopped.unwrap_or(record.replicas);
@@ -296,7 +317,7 @@ fn update(
         None => effects.push("create".to_owned()),
         Some(target) => {
             let changed = difference::fields((target, &sealed.before), (version, &definition.confidential));
-            effects.extend(reason_to_deploy(&record, target, version, &changed, options));
+            effects.extend(reason_to_deploy((&record, target), version, &changed, (options, tags)));
             if (effects.is_empty() || version.cause == Cause::Pull)
                 && has_exited_worker(catalog, name, &record, &version.spec)
             {
@@ -313,6 +334,11 @@ fn update(
     if definition.backup != record.backup {
         effects.extend(old.map(|_| "change the backup settings".to_owned()));
         record.backup = definition.backup.clone();
+    }
+    if definition.auto_update.as_ref() != record.auto_update.as_ref().map(|it| &it.schedule) {
+        effects.extend(old.map(|_| "change the automatic updates".to_owned()));
+        record.auto_update =
+            definition.auto_update.clone().map(|schedule| AutoUpdate { schedule, ..Default::default() });
     }
     check_count(name, &version.spec, record.replicas)?;
     record.failure = None;
@@ -347,54 +373,34 @@ fn has_exited_worker(catalog: &Catalog, name: &Name, record: &ServiceRecord, spe
 
 /// Also sets the version's cause, and its image if the tag is not resolved again.
 fn reason_to_deploy(
-    record: &ServiceRecord,
-    target: &Version,
+    (record, target): (&ServiceRecord, &Version),
     version: &mut Version,
     changed: &[String],
-    options: &Options,
+    (options, tags): (&Options, &Tags),
 ) -> Option<String> {
     let image = template::image(&version.spec);
     let has_failed = record.is_deploying() && record.failure.is_some();
-    let pulls = image.as_ref().is_some_and(|(image, policy)| {
+    let is_pulled = |(image, policy): &(String, PullPolicy)| {
         crate::images::id_of(image).is_none() && (options.pull || *policy == PullPolicy::Always)
-    });
-    if !pulls && !has_failed && image == template::image(&target.spec) {
+    };
+    let pulls = tags.is_refreshed(&version.spec) || image.as_ref().is_some_and(is_pulled);
+    if !pulls && !has_failed && image == template::image(&target.spec) && target.image.is_some() {
         version.image.clone_from(&target.image);
         version.inspected = target.inspected;
     }
+    let is_unpinned =
+        target.spec.schedule.is_some() && target.image.is_none() && tags::movable(&target.spec).is_some();
     if !changed.is_empty() {
         Some(format!("update ({})", changed.join(", ")))
     } else if has_failed {
         Some("retry the failed deployment".to_owned())
-    } else if options.force_recreate || (options.pull && pulls && record.is_deploying()) {
+    } else if options.force_recreate || (pulls && record.is_deploying()) {
         Some("recreate".to_owned())
-    } else if pulls && !record.is_deploying() {
+    } else if (pulls || is_unpinned) && !record.is_deploying() {
         version.cause = Cause::Pull;
-        Some("update if the image has changed".to_owned())
+        Some(PULL.to_owned())
     } else {
         None
-    }
-}
-
-fn new_record(stack: &Name) -> ServiceRecord {
-    ServiceRecord {
-        stack: stack.clone(),
-        replicas: 1,
-        global: None,
-        target: 0,
-        stable: None,
-        previous: None,
-        last_version: 0,
-        last_instance: 0,
-        attempted_secrets: BTreeMap::new(),
-        failure: None,
-        waiting: None,
-        skipped_dependencies: BTreeMap::new(),
-        removing: false,
-        network: Default::default(),
-        backup: Default::default(),
-        stopped: None,
-        runs: None,
     }
 }
 
@@ -411,7 +417,7 @@ fn orphans<'a>(
             continue;
         }
         if options.remove_orphans {
-            let record = ServiceRecord { removing: true, ..record.record.clone() };
+            let record = ServiceRecord { removing: true, keeps_versions: true, ..record.record.clone() };
             txns.push(write_service(catalog, name, record, None));
             report.changes.push(Change::new(name, "remove", &[]));
             removed.push(name);

@@ -1,4 +1,4 @@
-//! The leader's work besides rollouts: reserved prefixes, volume operations and deletion, unused secrets, restarts
+//! The leader's work besides rollouts: releases, reserved prefixes, volume operations and deletion, unused secrets, restarts
 //! for changed secrets, and the last runs of timers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use super::container_unit::{self, option};
 use super::observation::{Health, Observation};
 use super::plan::Step;
 use super::records::{CatalogKey, VolumeRecord};
-use super::{store_prefixes, volumes};
+use super::{release, store_prefixes, volumes};
 use crate::cluster::Cluster;
 use crate::registry::{DesiredState, Key};
 use crate::requirements::SECTION;
@@ -24,6 +24,7 @@ pub(super) fn steps(cluster: &Cluster) -> Vec<Step> {
     let deleting = cluster.catalog().volumes.iter().filter(|(_, volume)| volume.deleting);
     // First, so that a prefix is reserved before a replica can use it.
     let mut steps = vec![Step { txn: store_prefixes::publish(cluster.catalog()), events: Vec::new() }];
+    steps.extend(release::steps(cluster));
     steps.extend(deleting.filter_map(|(id, volume)| delete_volume(cluster, id, volume)));
     steps.extend(volumes::operations::steps(cluster));
     steps.extend(volumes::reports::survey(cluster.catalog()));

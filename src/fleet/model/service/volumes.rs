@@ -97,6 +97,11 @@ pub fn writes(spec: &Spec) -> bool {
     spec.volumes.iter().any(|volume| !volume.read_only)
 }
 
+/// Whether a service writes to local data, and only one of its replicas may do that at a time.
+pub fn has_one_writer(spec: &Spec) -> bool {
+    writes(spec) && !spec.shares_volumes
+}
+
 /// Whether a service of `stack` uses the volume with this ID.
 pub(super) fn uses(stack: &Name, spec: &Spec, volume: &str) -> bool {
     slot_of(stack, spec, volume).is_some()

@@ -5,7 +5,7 @@ use crate::registry::{DesiredState, Key, Millis, StateRecord};
 use crate::service::container::PullPolicy;
 use crate::service::memory::Timers;
 use crate::service::observation::Health;
-use crate::service::records::{CatalogKey, Cause, Phase, Replica, Version, unit_name};
+use crate::service::records::{Phase, Replica, Version, unit_name};
 use crate::service::spec::Workload;
 use crate::service::{template, volumes};
 use crate::txn::Guard;
@@ -69,6 +69,7 @@ impl Rollout<'_, '_> {
             Health::Failed => match seen.state.and_then(|state| state.problem.as_ref()) {
                 Some(problem) => return Some(format!("could not be started ({problem})")),
                 None if replica.phase == Phase::Preparing => "could not pull its image",
+                None if self.is_overdue(number) => "exceeded its time limit",
                 None => "failed",
             },
             Health::Pulling if lasted(timers.stage_since, PULL_TIMEOUT_MS) => "timed out pulling its image",
@@ -99,7 +100,7 @@ impl Rollout<'_, '_> {
             Health::Unhealthy
                 if is_new
                     && is_update
-                    && volumes::writes(spec)
+                    && volumes::has_one_writer(spec)
                     && !lasted(timers.stage_since, spec.update.timeout_ms) =>
             {
                 return None;
@@ -115,6 +116,16 @@ impl Rollout<'_, '_> {
             _ => return None,
         };
         Some(text.to_owned())
+    }
+
+    /// Whether a job has ended no sooner than its time limit. Its start is noticed a little late.
+    fn is_overdue(&self, number: u32) -> bool {
+        let Workload::Container(container) = &self.version(self.replicas[&number].version).spec.workload
+        else {
+            return false;
+        };
+        let ran_ms = self.timers(number).map(|it| it.health_since.0.saturating_sub(it.stage_since.0));
+        container.time_limit_ms.zip(ran_ms).is_some_and(|(limit_ms, ran_ms)| ran_ms + 500 >= limit_ms)
     }
 
     /// Whether a tag that a registry has resolved before now stands for a machine's own image, of unknown age.
@@ -197,13 +208,20 @@ impl Rollout<'_, '_> {
         let version = self.version(replica.version);
         let declared =
             seen.state.and_then(|it| it.detail.image_volumes.as_deref()).filter(|_| !version.inspected);
+        let pinned = version.image.as_deref().filter(|it| it.contains('@'));
         match (template::image(&version.spec), seen.pulled()) {
+            (Some(_), Some(image)) if pinned.is_some_and(|it| !image.starts_with(it)) => {
+                return self.stop(number, "the tag has moved since the release resolved it");
+            }
             (Some(_), Some(image)) if version.image.is_none() || declared.is_some() => {
                 return self.resolve_image(number, image, declared);
             }
             (Some(_), Some(_)) => {}
             (None, _) if seen.health == Health::Stopped => {}
             (Some(_) | None, _) => return,
+        }
+        if self.is_idle() {
+            return;
         }
         if replica.stop_first {
             // A completed job stays until its successor has succeeded, so that a rollback does not run it again.
@@ -222,31 +240,6 @@ impl Rollout<'_, '_> {
         }
         self.set_phase(number, Phase::Starting);
         self.log(format!("starting {}", unit_name(self.name, number)));
-    }
-
-    fn resolve_image(&mut self, number: u32, image: &str, declared: Option<&[String]>) {
-        let of = self.replicas[&number].version;
-        let mut version = Version { inspected: declared.is_some(), ..self.version(of).clone() };
-        version.image.get_or_insert_with(|| image.to_owned());
-        volumes::image::add(
-            &mut version,
-            (&self.stored.stack, self.name),
-            self.record.replicas,
-            declared.unwrap_or_default(),
-        );
-        let is_same = self
-            .record
-            .stable
-            .is_some_and(|stable| stable != of && self.version(stable).image == version.image);
-        self.writes.put(CatalogKey::Version(self.name.clone(), of), &version);
-        self.log(format!("version {of} uses the image {image}"));
-        if version.cause == Cause::Pull && is_same {
-            self.return_to_stable();
-            self.stop(number, "the image has not changed");
-        } else if version.spec != self.version(of).spec {
-            self.stop(number, "its image has volumes, which decide its machine");
-            self.is_version_stale = true;
-        }
     }
 
     /// Whether something may still run that must not overlap with this replica.

@@ -78,7 +78,7 @@ impl Rollout<'_, '_> {
     /// Stops surplus replicas and creates the next new ones. Returns whether all run the target version.
     pub(super) fn fill_and_replace(&mut self) -> bool {
         let may_roll = self.may_roll();
-        let is_global = self.target().spec.global;
+        let is_global = self.target().spec.global && !self.must_resolve();
         let missing: Vec<(Option<MachineId>, u32)> = if self.is_stateful() {
             self.resize_stateful(may_roll).into_iter().map(|slot| (None, slot)).collect()
         } else {
@@ -107,7 +107,8 @@ impl Rollout<'_, '_> {
         if is_complete && vacancies.is_empty() && !self.record.is_deploying() {
             self.rebalance(&slots);
         }
-        let version = if may_roll { Some(self.record.target) } else { self.record.stable };
+        let version =
+            if may_roll { Some(self.record.target) } else { self.record.stable.filter(|_| !self.is_idle()) };
         if let Some(version) = version.filter(|_| !vacancies.is_empty()) {
             self.fill(vacancies, self.wave(version));
         }
@@ -152,7 +153,7 @@ impl Rollout<'_, '_> {
     fn resize(&mut self) -> Vec<Option<MachineId>> {
         // A rollback may return to a version that cannot have the current count.
         let mut versions = self.record.stable.into_iter().chain([self.record.target]);
-        let has_one_writer = versions.any(|version| volumes::writes(&self.version(version).spec));
+        let has_one_writer = versions.any(|version| volumes::has_one_writer(&self.version(version).spec));
         let limit = if self.is_idle() {
             0
         } else if has_one_writer {
@@ -160,7 +161,7 @@ impl Rollout<'_, '_> {
         } else {
             u32::MAX
         };
-        let wanted = self.record.replicas.min(limit) as usize;
+        let wanted = if self.must_resolve() { 1 } else { self.record.replicas.min(limit) as usize };
         while self.slots().len() > wanted && !self.writes.is_full() {
             let slots = self.slots();
             let counts = self.count_by_machine(slots.values().copied());
@@ -371,7 +372,10 @@ impl Rollout<'_, '_> {
         }
         let pin = site.only().filter(|_| !spec.volumes.is_empty());
         let is_exclusive = self.is_stateful()
-            || old_spec.into_iter().chain([spec]).any(|it| volumes::writes(it) || it.at_most_once || it.job);
+            || old_spec
+                .into_iter()
+                .chain([spec])
+                .any(|it| volumes::has_one_writer(it) || it.at_most_once || it.job);
         let others = self.slots().into_values().filter(|number| Some(*number) != vacancy.old);
         let siblings = self.count_by_machine(others);
         let present = self.count_by_machine(self.replicas.keys().copied());
@@ -408,7 +412,7 @@ impl Rollout<'_, '_> {
         }
         let is_quadlet = matches!(spec.workload, Workload::Unit(_)) && template::image(spec).is_some();
         let is_uninspected = !self.version(version).inspected
-            && (self.record.replicas == 1 || shared.stateful)
+            && (self.record.replicas == 1 || shared.stateful || self.record.stable != Some(version))
             && template::image(spec).is_some()
             && volumes::reports::is_reporting(self.context.cluster, machine);
         let must_prepare = stop_first || is_quadlet || is_uninspected || self.is_unresolved(version);

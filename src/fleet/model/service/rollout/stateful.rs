@@ -44,7 +44,7 @@ impl<'a> Rollout<'_, 'a> {
     /// The number of slots that the service should have.
     pub(super) fn slot_count(&self) -> u32 {
         let spec = &self.target().spec;
-        self.record.replicas.min(if volumes::writes(spec) && !spec.stateful { 1 } else { u32::MAX })
+        self.record.replicas.min(if volumes::has_one_writer(spec) && !spec.stateful { 1 } else { u32::MAX })
     }
 
     fn live_in(&self, slot: u32) -> impl Iterator<Item = u32> {
@@ -162,7 +162,7 @@ impl<'a> Rollout<'_, 'a> {
         let spec = &self.version(version).spec;
         let others: Vec<u32> =
             in_flight.iter().copied().filter(|it| self.replicas[it].slot != slot).collect();
-        let has_one_writer = !spec.stateful && volumes::writes(spec);
+        let has_one_writer = !spec.stateful && volumes::has_one_writer(spec);
         if (has_one_writer && slot != 1) || (self.is_unresolved(version) && !others.is_empty()) {
             return false;
         }

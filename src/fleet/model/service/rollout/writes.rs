@@ -145,7 +145,9 @@ impl Rollout<'_, '_> {
     pub(super) fn finish(mut self) -> Step {
         let key = Key::from(CatalogKey::Service(self.name.clone()));
         self.writes.guard(unchanged(&key, Some(self.stored.revision)));
-        let versions: Vec<u32> = self.catalog.versions_of(self.name).map(|(number, _)| number).collect();
+        // Those that no release has are deleted afterwards.
+        let versions = self.catalog.versions_of(self.name).filter(|_| !self.record.keeps_versions);
+        let versions: Vec<u32> = versions.map(|(number, _)| number).collect();
         if self.record.removing && self.replicas.is_empty() && versions.len() < OPS_BUDGET {
             versions
                 .into_iter()

@@ -70,7 +70,7 @@ pub fn replace(cluster: &Cluster, name: &str) -> Outcome {
         None,
     ));
     let change = Change::new(service, format!("replace {name} with an empty replica"), &[record.target]);
-    Ok((submit::merge(catalog, vec![txn]), Report { changes: vec![change], warnings: Vec::new() }))
+    Ok((submit::merge(catalog, vec![txn]), Report { changes: vec![change], ..Report::default() }))
 }
 
 /// Checks that one slot's data can move to `target`. The error is for users.

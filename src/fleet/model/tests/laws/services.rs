@@ -4,6 +4,7 @@ mod completion;
 mod disruption;
 mod exhaustive;
 mod failover;
+mod releases;
 mod scenarios;
 pub mod simulation;
 mod submissions;

@@ -4,23 +4,16 @@ use proa_fleet_model::cordon::cordon;
 use proa_fleet_model::engine::explain;
 use proa_fleet_model::registry::DesiredState;
 use proa_fleet_model::service::commands::{self, Volumes};
-use proa_fleet_model::service::records::SecretRecord;
 use proa_fleet_model::service::spec::{Attribute, Condition, Constraint, FailureAction, Spec};
 use proa_fleet_model::service::status::State;
 use proa_fleet_model::service::submit::Options;
-use proa_fleet_model::txn::{self, Op};
+use proa_fleet_model::txn;
 
 use super::simulation::{Simulation, database, named, service, volume, web};
 use crate::store::{machine, name};
 
 fn waiting(world: &Simulation, service: &str) -> String {
     world.status(service).waiting.unwrap().to_string()
-}
-
-fn set_secret(world: &mut Simulation, id: &str) {
-    let envelope = Op::Put { key: format!("/proa/fleet/envelopes/{id}"), value: Vec::new(), lease: None };
-    let record = SecretRecord { id: named(id), updated_unix_s: 0, certificate: None };
-    world.apply(Ok(commands::set_secret(&world.store.cluster, &named("token"), &record, envelope))).unwrap();
 }
 
 #[test]
@@ -83,7 +76,7 @@ fn a_tag_is_resolved_again_only_on_request_and_a_rollback_restores_the_digest() 
     let before = world.status("s-web");
     pull(&mut world);
     assert_eq!(world.status("s-web"), before);
-    world.apply(commands::rollback(world.store.cluster.catalog(), &named("s-web"), None)).unwrap();
+    world.apply(world.rollback_of("s-web")).unwrap();
     world.settle();
     assert_eq!(images(&world), ["a@1", "a@1"]);
 }
@@ -107,7 +100,8 @@ fn a_dependent_waits_for_its_job_and_is_not_updated_if_that_fails() {
         assert_eq!(it.healthy(), "1:a");
         assert!(it.processes().all(|(.., it)| !it.is_running() || it.image != "exits@1"));
     });
-    assert_eq!(world.status("s-web").failure.unwrap().reason, "its dependency s-migrate failed to deploy");
+    let status = world.status("s-web");
+    assert_eq!((status.version, status.release.unwrap().failure.unwrap().0), (1, named("s-migrate")));
 }
 
 #[test]
@@ -275,30 +269,31 @@ fn a_destroyed_replica_is_replaced() {
 #[test]
 fn a_changed_secret_rolls_its_users_once_and_old_values_expire_with_the_history() {
     let mut world = Simulation::new(1);
-    set_secret(&mut world, "first");
+    world.set_secret("first");
     world.deploy(&[("s-web", service("a", 1, |spec| spec.secrets = [named("token")].into()))]);
     assert_eq!(commands::remove_secret(&world.store.cluster, &named("token")).unwrap_err().code, 409);
     world.faulty = vec![1];
-    set_secret(&mut world, "bad");
+    world.set_secret("bad");
     world.settle();
     assert_eq!((world.status("s-web").version, world.status("s-web").history.len()), (1, 2));
     world.faulty.clear();
     for round in 0..11 {
-        set_secret(&mut world, &format!("value{round}"));
+        world.set_secret(&format!("value{round}"));
         world.settle();
     }
-    assert_eq!((world.status("s-web").version, world.store.cluster.catalog().envelopes.len()), (13, 10));
+    // The last ten versions, and that of the release.
+    assert_eq!((world.status("s-web").version, world.store.cluster.catalog().envelopes.len()), (13, 11));
 }
 
 #[test]
 fn a_changed_secret_restarts_plain_units_in_turn() {
     let mut world = Simulation::new(2);
-    set_secret(&mut world, "first");
+    world.set_secret("first");
     ["a", "b"]
         .into_iter()
         .for_each(|unit| world.store.add_unit(unit, "Secret=token", DesiredState::Launched));
     world.settle();
-    set_secret(&mut world, "second");
+    world.set_secret("second");
     let mut seen = Vec::new();
     world.settle_checking(|it| seen.push(it.healthy()));
     seen.dedup();

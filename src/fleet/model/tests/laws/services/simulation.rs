@@ -6,13 +6,16 @@ use proa_fleet_model::agent::{self, Action, ActiveState, Have, LoadState};
 use proa_fleet_model::api::ApiError;
 use proa_fleet_model::engine::{self, Policy, View};
 use proa_fleet_model::registry::{Key, Millis, Revision};
-use proa_fleet_model::service::commands::Outcome;
+use proa_fleet_model::service::commands::{self, Outcome};
 use proa_fleet_model::service::container::{Container, MountSource};
+use proa_fleet_model::service::records::SecretRecord;
+use proa_fleet_model::service::release::Request;
+use proa_fleet_model::service::release::rollback::{Rollback, Target};
 use proa_fleet_model::service::spec::{Definition, Spec, Stack, Volume, Workload};
 use proa_fleet_model::service::status::{self, ServiceStatus};
 use proa_fleet_model::service::submit::{self, Options, Report, Submission};
 use proa_fleet_model::service::{container_unit, name::Name, observation::parse_status, plan, start_order};
-use proa_fleet_model::txn::Txn;
+use proa_fleet_model::txn::{Op, Txn};
 use proa_fleet_model::unit_file::UnitFile;
 use proa_fleet_model::unit_name::UnitName;
 
@@ -26,6 +29,7 @@ pub struct Process {
     pub command: String,
     pub image: String,
     restarts: u32,
+    is_job: bool,
     /// The data that it writes or removes.
     pub sources: Vec<String>,
     pub has_container: bool,
@@ -62,6 +66,10 @@ pub struct Simulation {
     pub primary: Option<u128>,
     /// The digest that tags resolve to; 0 if the registry is down.
     pub digest: u32,
+    /// The digests with which the image `app` crashes, unless it is a job.
+    pub broken: Vec<u32>,
+    /// Whether all machines have Proa 0.3.
+    pub has_releases: bool,
     pub term: Revision,
     pub engine: engine::Memory,
     pub planner: plan::Memory,
@@ -81,6 +89,7 @@ pub fn service(image: &str, replicas: u32, edit: impl FnOnce(&mut Spec)) -> Defi
         spec,
         confidential: Default::default(),
         backup: Default::default(),
+        auto_update: None,
     }
 }
 
@@ -102,13 +111,50 @@ impl Simulation {
         (1..=count).for_each(|number| store.add_machine(number, &[]));
         let machines = (1..=count).map(|number| (number, BTreeMap::new())).collect();
         let (term, (engine, planner, now)) = (store.elect(), Default::default());
-        Self { store, machines, faulty: Vec::new(), primary: None, digest: 1, term, engine, planner, now }
+        Self {
+            store,
+            machines,
+            faulty: Vec::new(),
+            primary: None,
+            digest: 1,
+            broken: Vec::new(),
+            has_releases: true,
+            term,
+            engine,
+            planner,
+            now,
+        }
     }
 
     pub fn apply(&mut self, outcome: Outcome) -> Result<Report, ApiError> {
         let (txns, report) = outcome?;
         txns.iter().for_each(|txn| assert!(self.store.commit(txn)));
         Ok(report)
+    }
+
+    pub fn request(&self) -> Request {
+        Request {
+            read_at: self.store.revision(),
+            now_unix_s: self.now.0 / 1000,
+            user: "ci".into(),
+            is_recorded: self.has_releases,
+        }
+    }
+
+    pub fn rollback(&self, target: Target<'_>) -> Outcome {
+        Rollback::choose(self.store.cluster.catalog(), target)?.plan(&self.request(), &BTreeMap::new())
+    }
+
+    /// The default rollback of one service.
+    pub fn rollback_of(&self, service: &str) -> Outcome {
+        self.rollback(Target::Service(&named(service), None))
+    }
+
+    pub fn set_secret(&mut self, id: &str) {
+        let envelope = Op::Put { key: format!("/proa/fleet/envelopes/{id}"), value: Vec::new(), lease: None };
+        let record = SecretRecord { id: named(id), updated_unix_s: 0, certificate: None };
+        self.apply(Ok(commands::set_secret(&self.store.cluster, &named("token"), &record, envelope)))
+            .unwrap();
     }
 
     pub fn submit(&mut self, services: &[(&str, Definition)], options: Options) -> Result<Report, ApiError> {
@@ -118,7 +164,7 @@ impl Simulation {
         submit::validate(&submission.stack)?;
         self.apply(submit::submit(
             self.store.cluster.catalog(),
-            self.store.revision(),
+            &self.request(),
             &submission,
             &BTreeMap::new(),
         ))
@@ -274,12 +320,14 @@ impl Simulation {
             |it: &Process| it.image.starts_with("quorum") && (it.is_healthy() || it.is_starting());
         let members = self.processes().filter(|(.., it)| it.is_running() && is_member(it)).count();
         let process = self.machines.get_mut(&number).unwrap().get_mut(unit).unwrap();
+        let is_broken = self.broken.iter().any(|it| process.image == format!("app@{it}"));
         match (process.command.as_str(), process.image.split('@').next().unwrap()) {
             _ if process.have.sub == "stop" => process.set(ActiveState::Inactive, "dead"),
             (_, "missing") => process.set(ActiveState::Failed, "failed"),
             ("pull" | "remove-volume", _) | (_, "exits") => process.set(ActiveState::Active, "exited"),
+            (_, "app") if process.is_job => process.set(ActiveState::Active, "exited"),
             (_, "hangs" | "unhealthy") => {}
-            (_, image) if image == "crashes" || self.faulty.contains(&number) => {
+            (_, image) if image == "crashes" || is_broken || self.faulty.contains(&number) => {
                 process.restarts = 5;
                 process.set(ActiveState::Activating, "auto-restart");
             }
@@ -320,7 +368,8 @@ impl Simulation {
 fn installed(file: &UnitFile) -> Process {
     let command =
         file.values("Service", "ExecStart").next().unwrap().split(' ').nth(1).unwrap_or("run").to_owned();
-    let container = container_unit::instance(file).ok().map(|it| it.container);
+    let instance = container_unit::instance(file).ok();
+    let (is_job, container) = (instance.as_ref().is_some_and(|it| it.job), instance.map(|it| it.container));
     let mounts = container.iter().flat_map(|it| &it.mounts).filter(|it| it.options.is_empty());
     let sources = mounts.filter_map(|it| match &it.source {
         MountSource::Volume { name: source, .. } | MountSource::Host { path: source, .. } => {
@@ -336,5 +385,5 @@ fn installed(file: &UnitFile) -> Process {
     let image = container.map_or("unit".to_owned(), |it| it.image);
     let (hash, load, active) = (Some(file.hash()), LoadState::Loaded, ActiveState::Inactive);
     let have = Have { hash, load, active, sub: "dead".to_owned(), stale: false, launched: None };
-    Process { have, command, image, restarts: 0, sources, has_container: false, waiting: None }
+    Process { have, command, image, restarts: 0, is_job, sources, has_container: false, waiting: None }
 }

@@ -2,7 +2,7 @@
 
 use proa_fleet_model::requirements::Requirements;
 use proa_fleet_model::service::from_unit;
-use proa_fleet_model::service::login::Registry;
+use proa_fleet_model::service::login::{self, Registry};
 use proa_fleet_model::service::network::{Protocol, PublishedPort};
 use proa_fleet_model::service::spec::{Condition, Definition};
 use proa_fleet_model::service::submit::Options;
@@ -135,7 +135,27 @@ fn a_plain_unit_with_conflicts_rolls_with_one_replica_per_machine() {
 #[test]
 fn a_registry_is_named_as_for_docker_login() {
     assert_eq!("https://index.docker.io/v1/".parse(), Ok(Registry::default()));
-    assert!(["", "a/b", "a b"].iter().all(|text| text.parse::<Registry>().is_err()));
+    assert!(["", "a//b", "a/../b", "a b"].iter().all(|text| text.parse::<Registry>().is_err()));
     let registry: Registry = "Example.com:5000".parse().unwrap();
-    assert_eq!(registry.credentials("a", b"b\r\n").unwrap(), br#"{"example.com:5000":{"auth":"YTpi"}}"#);
+    assert_eq!(
+        registry.credentials(None, "a", b"b\r\n").unwrap(),
+        br#"{"example.com:5000":{"auth":"YTpi"}}"#
+    );
+}
+
+#[test]
+fn a_projects_login_precedes_a_paths_and_that_a_hosts() {
+    let logins = [("r", None), ("r/a", None), ("q/b", None), ("r", Some(named("shop")))];
+    let registries = logins.map(|(address, project)| (address.parse::<Registry>().unwrap(), project));
+    let secrets = registries.each_ref().map(|(it, project)| it.secret(project.as_ref()).unwrap());
+    assert_eq!(secrets.each_ref().map(login::is_scoped), [false, true, true, true]);
+    assert_eq!(secrets.each_ref().map(|it| login::is_of(it, &named("shop"))), [false, false, false, true]);
+    let values =
+        registries.map(|(it, project)| it.credentials(project.as_ref(), "user", b"password").unwrap());
+    let files = login::Files::of(values.iter().map(Vec::as_slice));
+    let addresses = |auths: &login::Auths| Vec::from_iter(auths.keys().cloned()).join(" ");
+    assert_eq!(
+        [&files.hosts, &files.scoped[login::CLUSTER], &files.scoped["shop"]].map(addresses),
+        ["r", "q/b r/a", "q/b r"]
+    );
 }

@@ -70,11 +70,7 @@ pub fn up(world: &World, service: &str, tag: u8) -> Option<Vec<Txn>> {
     };
     let stack = Stack { name: named(&service[..1]), services: [(named(service), definition)].into() };
     let submission = Submission { stack, options: Options { remove_orphans: true, ..Options::default() } };
-    Some(
-        submit::submit(world.catalog(), world.simulation.store.revision(), &submission, &BTreeMap::new())
-            .ok()?
-            .0,
-    )
+    Some(submit::submit(world.catalog(), &world.simulation.request(), &submission, &BTreeMap::new()).ok()?.0)
 }
 
 pub fn start(world: &World, kind: Kind, target: u128, items: Vec<Item>) -> Result<(Vec<Txn>, u64), String> {
@@ -118,7 +114,7 @@ impl Desk {
             Verb::Edit => up(world, service, random.u8(1..))?,
             Verb::Rename => up(world, if service == "s-pg" { "s-db" } else { "s-pg" }, 0)?,
             Verb::Scale => commands::scale(world.catalog(), &named(service), random.u32(..2)).ok()?.0,
-            Verb::Rollback => commands::rollback(world.catalog(), &named(service), None).ok()?.0,
+            Verb::Rollback => world.simulation.rollback_of(service).ok()?.0,
             Verb::Down => commands::down(world.catalog(), &named(stack), Volumes::Keep).ok()?.0,
             Verb::DownWithVolumes => {
                 let listed = commands::deletable(world.catalog(), &named(stack)).ok()?;

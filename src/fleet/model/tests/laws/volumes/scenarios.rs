@@ -189,7 +189,7 @@ fn a_rollback_does_not_make_an_external_volume_deletable() {
     let mut world = World::new(1);
     world.deploy("s-db", mounting("db", &["s_data"]));
     world.deploy("s-db", mounting("db", &["s_data:external"]));
-    world.run(commands::rollback(world.catalog(), &named("s-db"), None).unwrap().0);
+    world.run(world.simulation.rollback_of("s-db").unwrap().0);
     (0..2).for_each(|_| world.down("s", Volumes::Delete));
     assert_ne!(world.host(1).read("s_data"), 0);
 }

@@ -132,7 +132,8 @@ fn updates_and_rollbacks_take_one_replica_at_a_time() {
         assert_eq!([world.lowest(), world.lowest(), world.lowest()].into_iter().min(), Some(2), "{image}");
         assert_eq!(world.simulation.healthy(), "1:b 2:b 3:b", "{image}");
     }
-    assert_eq!(world.command(|it| commands::rollback(it.catalog(), &named("s-db"), None)), Ok(2));
+    let rollback = world.simulation.rollback_of("s-db");
+    assert_eq!(world.command(|_| rollback), Ok(2));
     assert_eq!(world.simulation.healthy(), "1:a 2:a 3:a");
 }
 
@@ -168,9 +169,7 @@ fn no_sequence_of_deployments_and_reboots_stops_two_replicas() {
                 (0, _) => world
                     .simulation
                     .up(&[("s-db", database(random.choice(["a", "b", "crashes"]).unwrap(), 3))]),
-                (1, _) => {
-                    drop(world.simulation.apply(commands::rollback(cluster.catalog(), &named("s-db"), None)))
-                }
+                (1, _) => drop(world.simulation.apply(world.simulation.rollback_of("s-db"))),
                 (2, _) => world.simulation.crash_leader(),
                 (3, None) => world.prepare_reboot(number),
                 (4..12, Some(_)) if rebooting == Some(number) => {
