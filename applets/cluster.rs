@@ -69,15 +69,20 @@ fn download() -> Result<PathBuf, Box<dyn Error>> {
         return Err("the demo cluster requires Linux on x86-64".into());
     }
     let (cache, runtime) = (cache()?, tokio::runtime::Builder::new_current_thread().enable_all().build()?);
-    let mut publisher = match (runtime.block_on(Publisher::connect()), downloaded(&cache)) {
-        (Ok(publisher), _) => publisher,
-        (Err(error @ (publisher::Error::NoFeed | publisher::Error::Request(_))), Some(program)) => {
-            eprintln!("proa: {error}; using the last download");
-            return Ok(program);
-        }
-        (Err(publisher::Error::NoFeed), None) => return Err(NO_IMAGE.into()),
-        (Err(error), _) => return Err(error.into()),
-    };
+    // The last download stands in only for the publisher that it came from.
+    let source = ["PROA_FEED", "PROA_FEED_FINGERPRINT"].map(|it| env::var(it).unwrap_or_default()).join(" ");
+    let source_file = cache.with_extension("source");
+    let is_same_source = source == " " || fs::read_to_string(&source_file).is_ok_and(|it| it == source);
+    let mut publisher =
+        match (runtime.block_on(Publisher::connect()), downloaded(&cache).filter(|_| is_same_source)) {
+            (Ok(publisher), _) => publisher,
+            (Err(error @ (publisher::Error::NoFeed | publisher::Error::Request(_))), Some(program)) => {
+                eprintln!("proa: {error}; using the last download");
+                return Ok(program);
+            }
+            (Err(publisher::Error::NoFeed), None) => return Err(NO_IMAGE.into()),
+            (Err(error), _) => return Err(error.into()),
+        };
     let (entry, file) = publisher.newest(role::ARCHIVE, env::consts::ARCH)?;
     let directory = cache.join(file.sha256.to_string());
     if !directory.exists() {
@@ -91,6 +96,7 @@ fn download() -> Result<PathBuf, Box<dyn Error>> {
         unpack(&archive, &cache, &directory)
             .map_err(|error| format!("cannot unpack {} into {}: {error}", file.name, cache.display()))?;
     }
+    fs::write(source_file, source)?;
     Ok(directory.join(IN_ARCHIVE))
 }
 

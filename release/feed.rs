@@ -82,13 +82,11 @@ impl Signer {
     }
 
     /// Checks that the current keys or their predecessors have signed a file, so that nothing foreign is signed again.
-    fn recognize(&self, path: &Path, envelope: &Envelope) -> Result<(), Error> {
+    fn recognize(&self, path: &Path, envelope: &Envelope) -> Result<KeySet, Error> {
         let mut sets =
             (0..=self.chain.len()).filter_map(|count| self.first.advance(&self.chain[..count]).ok());
-        match sets.any(|set| set.check(envelope).is_ok()) {
-            true => Ok(()),
-            false => Err(content(path, "not signed with the keys in --keys")),
-        }
+        sets.rfind(|set| set.check(envelope).is_ok())
+            .ok_or_else(|| content(path, "not signed with the keys in --keys"))
     }
 
     fn sign_release(&self, out: &Output<'_>, release: &Release, architecture: &str) -> Result<File, Error> {
@@ -149,7 +147,18 @@ pub fn write(out: &Path, keys: &Path, changes: &Changes) -> Result<Feed, Error> 
             return Err(content(&path, format!("it is for the application {}, not {app}", feed.app)));
         }
         let (channel, architecture) = (entry.channel.clone(), entry.architecture.clone());
+        let (version, copied) =
+            (entry.version.clone(), names(&entry, read_listed(out, &entry).ok().as_ref()));
         feed.add(entry);
+        if feed.channel(&channel, &architecture).iter().all(|it| it.version != version) {
+            for path in copied.iter().filter(|it| !output.published.contains(*it)).map(|it| out.join(it)) {
+                fs::remove_file(&path).map_err(file("removing", &path))?;
+            }
+            return Err(content(
+                &path,
+                format!("{channel} has {} releases that are newer than {version}", feed::HISTORY),
+            ));
+        }
         let oldest =
             feed.channel(&channel, &architecture).get(RECENT_RELEASES - 1).map(|it| it.version.clone());
         for it in
@@ -161,6 +170,7 @@ pub fn write(out: &Path, keys: &Path, changes: &Changes) -> Result<Feed, Error> 
     let mut needed = BTreeSet::new();
     for entry in &mut feed.releases {
         let release = read_listed(out, entry)?;
+        check_files(out, entry, &release)?;
         entry.metadata = signer.sign_release(&output, &release, &entry.architecture)?;
         needed.extend(names(entry, Some(&release)));
     }
@@ -170,6 +180,24 @@ pub fn write(out: &Path, keys: &Path, changes: &Changes) -> Result<Feed, Error> 
     }
     link_latest(out, &feed)?;
     Ok(feed)
+}
+
+/// Checks that clusters and users would get what the feed promises. The large downloads are only measured.
+fn check_files(out: &Path, entry: &Entry, release: &Release) -> Result<(), Error> {
+    let payloads = release.payloads.iter().map(|it| (&it.name, it.size_bytes, Some(it.sha256)));
+    for (name, size_bytes, sha256) in
+        payloads.chain(entry.files.values().map(|it| (&it.name, it.size_bytes, None)))
+    {
+        let path = out.join(name);
+        let has_content = |hash| fs::read(&path).is_ok_and(|it| Sha256::of(&it) == hash);
+        if !(path.metadata().is_ok_and(|it| it.len() == size_bytes) && sha256.is_none_or(has_content)) {
+            return Err(content(
+                path,
+                format!("is missing or does not match the feed; restore it, or withdraw {}", entry.version),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Gives the package and the client of the newest stable release constant names, for links in documentation.
@@ -244,7 +272,16 @@ fn copy_release(
     let Addition { directory, channel, architecture, is_security, fixes, files } = addition;
     let path = directory.join("release.json");
     let envelope = read_envelope(&path)?;
-    signer.recognize(&path, &envelope)?;
+    if signer
+        .recognize(&path, &envelope)?
+        .payload_key
+        .is_some_and(|it| Some(it) != signer.current.payload_key)
+    {
+        return Err(content(
+            path,
+            "its payloads are signed with a key that was replaced; build the release again",
+        ));
+    }
     let release = Release::parse(&envelope.signed).map_err(|it| content(&path, it))?;
     for payload in &release.payloads {
         let path = directory.join(&payload.name);

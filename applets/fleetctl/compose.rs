@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::{env, ffi::OsString, fs, path::Path, sync::OnceLock};
 
 use argh::{ArgsInfo, FromArgs};
-use proa_compose::{Build, Diagnostic, FileKind, Files, Metadata, Options, Project, STDIN};
+use proa_compose::{Build, Diagnostic, FileKind, Files, Metadata, Options, Paths, Project, STDIN};
 use proa_fleet_model::service::{container::Permissions, name::Name, spec::Stack, submit};
 
 use super::Error;
@@ -115,13 +115,6 @@ pub struct Loaded {
     pub paths: Option<Paths>,
 }
 
-/// The directory and the files that select a project.
-pub struct Paths {
-    pub directory: String,
-    pub compose_files: Vec<String>,
-    pub env_files: Vec<String>,
-}
-
 impl Loaded {
     /// The cluster-wide name of one of the project's services, from either of its names.
     pub fn service(&self, word: &str) -> Result<Name, String> {
@@ -200,9 +193,8 @@ pub fn stack(selection: &Selection, named: &[String]) -> Result<Loaded, String> 
     match printing_warnings(|warnings| proa_compose::translate(&project, &LocalFiles, warnings)) {
         Ok(translation) => {
             submit::validate(&translation.stack).map_err(|error| error.message)?;
-            let Project { directory, compose_files, env_files, .. } = project;
             Ok(Loaded {
-                paths: Some(Paths { directory, compose_files, env_files }),
+                paths: Some(project.paths),
                 stack: translation.stack,
                 inactive: translation.inactive,
                 builds: translation.builds,
@@ -215,6 +207,11 @@ pub fn stack(selection: &Selection, named: &[String]) -> Result<Loaded, String> 
 /// The project's name. Its services need not be valid.
 pub fn project_name(selection: &Selection) -> Result<Name, String> {
     proa_compose::project_name(&options(selection)?, &LocalFiles).map_err(|error| error.to_string())
+}
+
+/// The project's paths, if it has a file.
+pub fn project_paths(selection: &Selection) -> Option<Paths> {
+    proa_compose::project_paths(&options(selection).ok()?, &LocalFiles).ok()
 }
 
 /// Runs `fleetctl config`.

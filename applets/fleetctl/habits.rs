@@ -15,7 +15,7 @@ const DROPPED: [(&str, &str); 3] = [
 
 /// Commands, their flags, and what to use instead.
 #[rustfmt::skip]
-const REFUSED: [(&str, &str, &str); 10] = [
+const REFUSED: [(&str, &str, &str); 14] = [
     ("logs",              "--index",                      "name the replica as fleetctl ps does, such as fleetctl logs web@2"),
     ("exec",              "-d --detach",                  "run fleetctl exec SERVICE sh -c 'COMMAND >/dev/null 2>&1 &'"),
     ("run",               "-d --detach",                  "give a service deploy.mode: replicated-job, and run fleetctl up --no-block"),
@@ -24,6 +24,10 @@ const REFUSED: [(&str, &str, &str); 10] = [
     ("run",               "-P --service-ports --publish", "run fleetctl port-forward with the name from fleetctl ps --all"),
     ("stop restart down", "-t --timeout",                 "set stop_grace_period in the Compose file"),
     ("up",                "--wait-timeout",               "use --timeout with a unit, such as 90s"),
+    ("up",                "-t",                           "set stop_grace_period in the Compose file"),
+    ("up",                "--no-recreate",                "name the new services, and add --no-deps"),
+    ("up",                "--abort-on-container-exit --exit-code-from", "fleetctl run SERVICE exits with its status"),
+    ("down",              "--rmi",                        "the cluster removes unused images by itself"),
     ("cp",                "-a --archive",                 "to keep owners, run tar through fleetctl exec"),
     ("cp",                "-",                            "for a tar stream, run fleetctl exec SERVICE tar -cf - PATH"),
 ];

@@ -67,6 +67,13 @@ impl Rebuild {
         if newest.is_empty() {
             return Err(content(&self.feed, format!("the feed has no release for {ARCHITECTURE}")));
         }
+        // The others must not go unpatched for it.
+        let has_archive = |entries: &Vec<&Entry>| entries[0].files.contains_key(role::ARCHIVE);
+        if newest.values().any(has_archive) {
+            for (version, _) in newest.extract_if(.., |_, it| !has_archive(it)) {
+                eprintln!("warning: {version} is not rebuilt, because it has no package archive");
+            }
+        }
         for entries in newest.values() {
             self.clean()?;
             self.update(entries)?;

@@ -44,7 +44,17 @@ pub(crate) struct Discovered {
     pub environment: Environment,
     pub profiles: Vec<String>,
     pub documents: Vec<Node>,
+    pub paths: Paths,
+}
+
+/// The directory and the files that select a project.
+#[derive(Clone)]
+pub struct Paths {
+    /// The directory of its first file.
+    pub directory: String,
+    /// Its Compose files, without the included ones.
     pub compose_files: Vec<String>,
+    /// The files that replace `.env`.
     pub env_files: Vec<String>,
 }
 
@@ -57,6 +67,14 @@ pub fn project_name(options: &Options, files: &dyn Files) -> Result<Name> {
         Some(name) => name,
         None => Ok(discover(options, &mut Reader::new(files, &options.working_directory))?.name),
     }
+}
+
+/// The project's paths. Like its name, they do not depend on what services need.
+///
+/// # Errors
+/// If there is no file, or it cannot be parsed.
+pub fn project_paths(options: &Options, files: &dyn Files) -> Result<Paths> {
+    Ok(discover(options, &mut Reader::new(files, &options.working_directory))?.paths)
 }
 
 pub(crate) fn discover(options: &Options, reader: &mut Reader) -> Result<Discovered> {
@@ -95,7 +113,8 @@ pub(crate) fn discover(options: &Options, reader: &mut Reader) -> Result<Discove
         .unwrap_or_else(|| derived_name(&documents, &directory, &environment, reader))?;
     environment.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_string());
     let profiles = or_variable(&options.profiles, &environment, "COMPOSE_PROFILES", ",");
-    Ok(Discovered { name, directory, environment, profiles, documents, compose_files: paths, env_files })
+    let paths = Paths { directory: directory.clone(), compose_files: paths, env_files };
+    Ok(Discovered { name, directory, environment, profiles, documents, paths })
 }
 
 fn error(message: String) -> Diagnostic {

@@ -30,7 +30,7 @@ mod validate;
 mod yaml;
 
 pub use diagnostic::{Diagnostic, Position};
-pub use discovery::{FILE_NAMES, Options, project_name};
+pub use discovery::{FILE_NAMES, Options, Paths, project_name, project_paths};
 pub use files::{FileKind, Files, Metadata, STDIN};
 pub use loader::{Project, load};
 pub use node::{Node, Tag, Value};

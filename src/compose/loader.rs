@@ -20,12 +20,9 @@ const MAX_DOCUMENTS: usize = 100;
 /// A resolved and validated Compose project.
 pub struct Project {
     pub(crate) name: Name,
-    /// The directory of its first file.
-    pub directory: String,
-    /// The paths of its Compose files, without the included ones.
-    pub compose_files: Vec<String>,
-    /// The paths of the files that replace `.env`.
-    pub env_files: Vec<String>,
+    pub(crate) directory: String,
+    /// The paths that it was read from.
+    pub paths: discovery::Paths,
     pub(crate) home: Option<String>,
     /// The canonical tree, with the active services and the resources that they use.
     pub(crate) root: Node,
@@ -72,8 +69,8 @@ impl Loader<'_> {
         resolve::project(&mut root, scope, &mut self.reader)?;
         validate::services(&root, &inactive)?;
         let home = found.environment.get("HOME").cloned();
-        let discovery::Discovered { name, directory, compose_files, env_files, .. } = found;
-        Ok(Project { name, directory, compose_files, env_files, home, root, inactive })
+        let discovery::Discovered { name, directory, paths, .. } = found;
+        Ok(Project { name, directory, paths, home, root, inactive })
     }
 
     fn combine(&mut self, documents: Vec<Node>, scope: Scope) -> Result<Node> {

@@ -145,6 +145,9 @@ fn resolve(container: &Container) -> Result<Option<String>, Error> {
     {
         return Ok(reference.pinned(&record));
     }
+    if container.pull == PullPolicy::Always {
+        return Err(Error::Pull(container.image.clone()));
+    }
     eprintln!("warning: cannot pull {}; using the image on this machine", container.image);
     Ok(None)
 }

@@ -54,6 +54,10 @@ test_rebuilds() {
     [ ! -e cache/proa/rebuild ] || fail 'the working directory was kept'
     archive trixie "$(append restic '~old')"
     archive trixie-security "$(append restic '~old')"
+    mv public/*.payload .
+    check 'a lost payload is not signed again' 1 '*.payload: is missing or does not match the feed; *' \
+        proa-release feed --keys keys public
+    mv ./*.payload public
     unchanged 'a stale mirror' '*the mirror is outdated: it has restic *~old instead of *'
     archive trixie-security "$(append restic +fix1)"
     unchanged 'a package that cannot be downloaded' '*security  restic *+fix1*== building *rebuild.sh failed*'
@@ -85,6 +89,7 @@ test_downloads() {
     kill $server
     wait $server || true
     check 'it runs without the feed' 1 '*using the last download*expected 1 to 9' cluster
+    PROA_FEED_FINGERPRINT=0$fingerprint check "but not as another publisher's" 1 'proa: cannot reach *refused*)' cluster
 }
 
 test_keys() {

@@ -103,7 +103,7 @@ pub struct Down {
     /// also remove the stack's services that are no longer in the file (always on; accepted for compatibility)
     #[argh(switch, long = "remove-orphans")]
     _remove_orphans: bool,
-    /// do not ask for confirmation on a terminal
+    /// do not ask for confirmation
     #[argh(switch, short = 'y')]
     pub yes: bool,
     /// do not wait until the replicas have stopped

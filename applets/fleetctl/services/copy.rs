@@ -41,9 +41,10 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Cp) -> Result<u8
         (None, Some((name, path))) => {
             let (archive, source) = pack(&args.source)
                 .map_err(|error| message(format!("cannot read {}: {error}", args.source)))?;
-            let mut units = project::running_units(remote, &project::expand(remote, selection, name).await?)
-                .await
-                .unwrap_or_default();
+            let mut units =
+                project::running_units(remote, &project::expand_service(remote, selection, name).await?)
+                    .await
+                    .unwrap_or_default();
             if units.is_empty() || args.index.is_some() {
                 units = vec![project::running_unit(remote, selection, name, args.index).await?];
             }

@@ -12,39 +12,49 @@ use tokio::time::sleep;
 
 use super::args::Down;
 use super::{
-    Error, Remote, Selection, change, compose, is_not_found, is_unit_file, lists, message, request, statuses,
-    units,
+    Error, Remote, Selection, change, compose, is_not_found, is_unit_file, lists, message, origin, request,
+    statuses, units,
 };
 use crate::fleetctl::change::LOOK;
 
 /// A bare word is a name even if a directory has it too, so that `down db` never removes another project.
-fn name_to_remove(outer: &Selection, args: &Down) -> Result<Name, Error> {
+/// The selection is that of a project which only its files have named.
+fn name_to_remove(outer: &Selection, args: &Down) -> Result<(Name, Option<Selection>), Error> {
     let mut files = args.file.clone();
     match args.target.as_deref() {
         Some(file) if is_unit_file(file) && units::name(file)?.instance().is_none() => {
-            return units::name(file)?.prefix().parse().map_err(message);
+            return Ok((units::name(file)?.prefix().parse().map_err(message)?, None));
         }
         Some(word) => match word.parse::<Name>() {
             Ok(name) if !compose::is_compose(word) || std::path::Path::new(word).is_dir() => {
                 let is_alone = files.is_empty() && args.project_name.is_none() && outer.is_default();
                 return is_alone
-                    .then_some(name)
+                    .then_some((name, None))
                     .ok_or_else(|| message("specify either a name or a project, not both"));
             }
             Ok(_) | Err(_) => files.push(word.to_owned()),
         },
         None => {}
     }
-    compose::project_name(&outer.with(files, &args.project_name, &[], &args.env_file)).map_err(message)
+    let selection = outer.with(files, &args.project_name, &[], &args.env_file);
+    Ok((
+        compose::project_name(&selection).map_err(message)?,
+        Some(selection).filter(|it| it.project.is_none()),
+    ))
 }
 
 /// Runs `fleetctl down`.
 pub async fn down(remote: &Remote, outer: &Selection, args: &Down) -> Result<u8, Error> {
     /// Deleting a volume takes seconds, unless a container that is not a replica still uses it.
     const VOLUME_TIMEOUT: Duration = Duration::from_secs(300);
-    let name = name_to_remove(outer, args)?;
+    let (name, selection) = name_to_remove(outer, args)?;
+    let is_named = args.target.as_deref() == Some(name.as_str());
+    if let Some(paths) = selection.as_ref().and_then(compose::project_paths) {
+        origin::check(remote, &name, args.yes, |it| origin::of(&paths).concern_for_removal(&name, it))
+            .await?;
+    }
     // The API falls back to the service of that name, which a project must never select.
-    if args.target.as_deref() != Some(name.as_str())
+    if !is_named
         && let [service] = &statuses(remote, Some(name.as_str())).await?[..]
         && service.stack != name
     {

@@ -69,7 +69,14 @@ pub async fn logout(
     Logout { registry }: &Logout,
 ) -> Result<u8, Error> {
     let (_, secret, words) = scope(selection, registry)?;
-    change(remote, Method::DELETE, &format!("secrets/{secret}"), None).await?;
+    change(remote, Method::DELETE, &format!("secrets/{secret}"), None).await.map_err(|error| {
+        let is_unknown = error.to_string().contains("does not exist");
+        if is_unknown {
+            message(format!("there is no login for {words}; see fleetctl secret list"))
+        } else {
+            error
+        }
+    })?;
     println!("Removed the login for {words}");
     Ok(0)
 }

@@ -171,7 +171,7 @@ pub async fn scale(remote: &Remote, selection: &Selection, args: &Scale) -> Resu
     };
     let mut counts = Vec::new();
     for (name, count) in args.counts.iter().map(parse).collect::<Result<Vec<_>, _>>()? {
-        counts.push((project::expand(remote, selection, name.as_str()).await?, count));
+        counts.push((project::expand_service(remote, selection, name.as_str()).await?, count));
     }
     let mut report = Report::default();
     for (name, count) in &counts {
@@ -190,7 +190,7 @@ pub async fn scale(remote: &Remote, selection: &Selection, args: &Scale) -> Resu
 
 /// Runs `fleetctl replace`.
 pub async fn replace(remote: &Remote, selection: &Selection, args: &Replace) -> Result<u8, Error> {
-    let replica = project::expand(remote, selection, &args.replica).await?;
+    let replica = project::expand_service(remote, selection, &args.replica).await?;
     let report =
         change(remote, Method::POST, &format!("services/{}/replace", encode(&replica)), None).await?;
     match report.changes.first().filter(|_| !args.no_block) {

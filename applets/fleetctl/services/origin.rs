@@ -1,11 +1,31 @@
-//! The checkout of a project's files, as Git reports it.
+//! The checkout of a project's files, as Git reports it, and its comparison with what is deployed.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use proa_base::text::printable;
+use proa_compose::Paths;
+use proa_fleet_model::service::name::Name;
+use proa_fleet_model::service::release::Release;
 use proa_fleet_model::service::release::origin::{self, FileRole, Origin};
+use proa_machine_client::Consent;
 
-use crate::fleetctl::compose::Paths;
+use super::{Error, Remote, confirm, releases};
+
+/// Asks if `concern` finds a reason in the project's latest release, or with `may_go_on` only warns.
+pub async fn check(
+    remote: &Remote,
+    project: &Name,
+    may_go_on: bool,
+    concern: impl FnOnce(&Release) -> Option<String>,
+) -> Result<(), Error> {
+    match releases::read(remote, project).await?.values().next_back().and_then(concern) {
+        Some(reason) if may_go_on => eprintln!("WARNING: {}", printable(&reason)),
+        Some(reason) => drop(confirm(remote, Consent::Ask, &[reason])?),
+        None => {}
+    }
+    Ok(())
+}
 
 /// The output of a command, unless Git is missing or the directory is in no repository.
 fn git(directory: &str, arguments: &str) -> Option<String> {

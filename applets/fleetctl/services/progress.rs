@@ -96,7 +96,16 @@ pub async fn wait(
         }
     }
     let stack = services.first().map(|it| it.stack.as_str()).or(scope).unwrap_or_default();
-    release.iter().for_each(|it| print_outcome(stack, it));
+    let latest = services.iter().find_map(|it| it.release.as_ref()).map(|it| it.number);
+    match (&release, report.release.zip(latest)) {
+        (Some(release), _) => print_outcome(stack, release),
+        (None, Some((own, latest))) if latest > own => {
+            eprintln!(
+                "Release {own} of {stack} was followed by release {latest}; see fleetctl history {stack}"
+            );
+        }
+        (None, _) => {}
+    }
     Ok((has_failed || release.is_some_and(|it| it.state != release::State::Deployed)).into())
 }
 

@@ -62,6 +62,20 @@ pub async fn services(
 /// The cluster-wide name for a short one of a service or a stateful replica. A word that means something by itself
 /// keeps that meaning, unless an option selects the project.
 pub async fn expand(remote: &Remote, selection: &Selection, word: &str) -> Result<String, Error> {
+    expand_unless(remote, selection, word, |_| true).await
+}
+
+/// [`expand`] for a command that cannot act on a stack, so that a service may have its project's name.
+pub async fn expand_service(remote: &Remote, selection: &Selection, word: &str) -> Result<String, Error> {
+    expand_unless(remote, selection, word, |it| it.name.as_str() == word).await
+}
+
+async fn expand_unless(
+    remote: &Remote,
+    selection: &Selection,
+    word: &str,
+    counts: impl Fn(&ServiceStatus) -> bool,
+) -> Result<String, Error> {
     let is_bare = word.parse::<Name>().is_ok() && !super::is_unit_file(word);
     let Some(project) = name(selection)?.filter(|_| is_bare) else { return Ok(word.to_owned()) };
     // The command reports an unavailable cluster in its own words.
@@ -71,7 +85,7 @@ pub async fn expand(remote: &Remote, selection: &Selection, word: &str) -> Resul
         .any(|it| it.name.as_str() == full || it.replicas.iter().any(|it| it.name.as_ref() == Some(&full)));
     let is_taken = async || {
         Ok::<_, Error>(
-            !statuses(remote, Some(word)).await?.is_empty()
+            statuses(remote, Some(word)).await?.iter().any(&counts)
                 || remote.unit(units::name(word)?.as_str()).await?.is_some(),
         )
     };
@@ -99,7 +113,7 @@ pub async fn running_unit(
     word: &str,
     index: Option<usize>,
 ) -> Result<String, Error> {
-    let word = &expand(remote, selection, word).await?;
+    let word = &expand_service(remote, selection, word).await?;
     if let Some(index) = index {
         let all = running_units(remote, word).await?;
         let missing =

@@ -223,7 +223,7 @@ pub async fn rollback(remote: &Remote, selection: &Selection, args: &Rollback) -
     };
     let query = args.to.map(|number| format!("?to={number}")).unwrap_or_default();
     let report = change(remote, Method::POST, &format!("{kind}/{name}/rollback{query}"), None).await?;
-    if report.changes.is_empty() {
+    if report.changes.is_empty() && report.warnings.is_empty() {
         println!("{name} runs that release already");
     }
     if args.no_block { Ok(0) } else { progress::wait(remote, Some(name.as_str()), &report, None).await }

@@ -41,6 +41,9 @@ pub async fn decide_optional(
         });
         let prefers_registry = (wishes.pull && policy != PullPolicy::Never) || policy == PullPolicy::Always;
         if let Some((image, _)) = last.filter(|_| !prefers_registry) {
+            eprintln!(
+                "{service}: using its last build, because it has an image name; --build builds the current files"
+            );
             reused.insert(name, images::reference(&build.repository, &image.id));
         } else if !is_pulled
             && wishes.mode != Mode::Never

@@ -63,6 +63,9 @@ pub struct Run {
     /// pull the image that the file names, instead of using the deployed one
     #[argh(switch)]
     pull: bool,
+    /// run in a project that came from another repository or environment, without asking
+    #[argh(switch, short = 'y')]
+    yes: bool,
     /// service of the project
     #[argh(positional)]
     service: String,
@@ -98,6 +101,8 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Run) -> Result<u
 
 async fn execute(remote: &Remote, loaded: Loaded, args: &Run) -> Result<u8, Error> {
     let terminal = exec::terminal([args.tty, args.no_tty])?;
+    let (stack, own) = (&loaded.stack, || loaded.paths.as_ref().map(super::origin::of));
+    super::origin::check(remote, &stack.name, args.yes, |it| own()?.concern(stack, it)).await?;
     let (name, submission) = prepare(remote, loaded, args).await?;
     let [Ok(mut interrupted), Ok(mut terminated)] =
         [SignalKind::interrupt(), SignalKind::terminate()].map(signal)

@@ -3,15 +3,13 @@
 use std::io;
 
 use proa_base::text::printable;
-use proa_fleet_model::service::release::origin::Origin;
 use proa_fleet_model::service::submit::{Options, Submission};
 use proa_fleet_model::service::{from_unit, name::Name, spec::Stack};
-use proa_machine_client::Consent;
 
 use super::args::Up;
 use super::{
-    Error, Loaded, Remote, Selection, build, cluster_name, confirm, is_unit_file, load_project, message,
-    origin, print_report, progress, releases, submit, units,
+    Error, Loaded, Remote, Selection, build, cluster_name, is_unit_file, load_project, message, origin,
+    print_report, progress, submit, units,
 };
 use crate::fleetctl::exec;
 
@@ -95,7 +93,9 @@ async fn deploy(remote: &Remote, mut loaded: Loaded, args: &Up) -> Result<u8, Er
     let wishes =
         build::Wishes { mode, pull, dry_run, arguments: exec::variables(&args.build_arg)?, no_cache: false };
     let origin = loaded.paths.as_ref().map(origin::of);
-    check_origin(remote, &loaded.stack, origin.as_ref(), args).await?;
+    let stack = &loaded.stack;
+    origin::check(remote, &stack.name, dry_run || args.yes, |it| origin.as_ref()?.concern(stack, it)).await?;
+    eprintln!("Project {} on cluster {}", stack.name, printable(&cluster_name(remote)));
     build::resolve(remote, &mut loaded, &wishes).await?;
     let Loaded { stack, inactive, .. } = loaded;
     let options =
@@ -107,22 +107,4 @@ async fn deploy(remote: &Remote, mut loaded: Loaded, args: &Up) -> Result<u8, Er
         return Ok(0);
     }
     progress::wait(remote, Some(submission.stack.name.as_str()), &report, args.timeout).await
-}
-
-/// Names the cluster and the project, and asks before files from elsewhere replace it.
-async fn check_origin(
-    remote: &Remote,
-    stack: &Stack,
-    origin: Option<&Origin>,
-    args: &Up,
-) -> Result<(), Error> {
-    let history = releases::read(remote, &stack.name).await?;
-    let concern = origin.zip(history.values().next_back()).and_then(|(origin, it)| origin.concern(stack, it));
-    match concern {
-        Some(concern) if !args.dry_run && !args.yes => drop(confirm(remote, Consent::Ask, &[concern])?),
-        Some(concern) => eprintln!("WARNING: {}", printable(&concern)),
-        None => {}
-    }
-    eprintln!("Project {} on cluster {}", stack.name, printable(&cluster_name(remote)));
-    Ok(())
 }

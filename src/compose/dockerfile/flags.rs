@@ -27,6 +27,12 @@ pub fn adapt_copy(instruction: &mut Instruction) -> Result<(), String> {
     if instruction.heredocs.iter().any(|it| it.body.is_empty()) {
         return Err("podman would write a line break into an empty here-document; use RUN touch".into());
     }
+    if instruction.heredocs.iter().any(|it| it.body.contains('\\') && !it.operator.contains(['"', '\''])) {
+        return Err(
+            "podman would keep the backslashes of a here-document; quote its delimiter, or use RUN cat"
+                .into(),
+        );
+    }
     for source in sources.iter().filter(|_| instruction.keyword == "ADD") {
         let location = source.split('#').next().unwrap_or_default();
         if location.starts_with("git@") || (location.contains("://") && location.ends_with(".git")) {

@@ -124,12 +124,16 @@ pub fn referenced_keys(cluster: &Cluster, name: &UnitName) -> Vec<Key> {
     keys
 }
 
-/// The machine of the replica that failed a service's last deployment, if `unit` is that replica.
+/// The machine of the replica that failed a service's last deployment or run, if `unit` is that replica.
 pub fn failed_on(cluster: &Cluster, unit: &UnitName) -> Option<MachineId> {
     let (catalog, name) = (cluster.catalog(), unit.prefix().parse().ok()?);
     // A failed release removes a service that it has added.
     let of_releases = catalog.releases.values().rev().filter_map(|it| Some(&it.failure.as_ref()?.1));
-    let mut failures =
-        catalog.services.get(&name).and_then(|it| it.failure.as_ref()).into_iter().chain(of_releases);
+    let mut failures = catalog
+        .services
+        .get(&name)
+        .into_iter()
+        .flat_map(|it| it.failure.iter().chain(it.runs.iter().flat_map(|it| &it.failure)))
+        .chain(of_releases);
     failures.find_map(|it| it.replica.as_ref().filter(|(failed, _)| failed == unit))?.1.parse().ok()
 }

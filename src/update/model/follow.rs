@@ -71,9 +71,16 @@ impl Subscription {
     /// # Errors
     /// The feed is malformed, or it is the current publisher's with a forged key set.
     pub fn switch(&self, bytes: &[u8], image: KeySet) -> Result<(Self, Feed), BadFeed> {
-        match Feed::authenticate(bytes, &self.trusted(image)) {
+        let trusted = self.trusted(image.clone());
+        match Feed::authenticate(bytes, &trusted) {
             Err(BadFeed::UnknownKey) => {
                 let feed = Feed::self_signed(bytes)?;
+                // Its fingerprint was once the published one, so a comparison would pass.
+                let shares_root = feed.keys.root_keys.iter().any(|it| trusted.root_keys.contains(it));
+                let is_first = self.adoption.map_or(feed.keys == image, |it| it == feed.keys.fingerprint());
+                if feed.keys.epoch < trusted.epoch && (shares_root || is_first) {
+                    return Err(BadFeed::RetiredKey);
+                }
                 let (adoption, keys) = (Some(feed.keys.fingerprint()), Some(feed.keys.clone()));
                 Ok((Self { adoption, keys, ..Self::default() }, feed))
             }
@@ -91,6 +98,17 @@ pub struct Channel {
     pub delivered: Option<Version>,
     /// The versions that its machines run.
     pub running: Vec<Version>,
+}
+
+impl Channel {
+    /// Whether the release that it has from a feed must no longer be offered: the publisher has withdrawn it, or the
+    /// cluster has adopted another publisher since.
+    pub fn is_retracted(&self, feed: &Feed, is_adopted: bool) -> bool {
+        let Some(current) = &self.current else { return false };
+        let is_withdrawn = feed.withdrawn.iter().any(|it| it.version == *current)
+            && feed.releases.iter().all(|it| it.version != *current);
+        is_withdrawn || (is_adopted && self.delivered.is_none())
+    }
 }
 
 /// What happens to a release that some machine lacks.

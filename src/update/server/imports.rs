@@ -121,6 +121,26 @@ impl Embedded {
         Ok(())
     }
 
+    /// Removes an imported release, and the channels that point to it. Returns whether there was one.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn retract(&self, version: &Version) -> Result<bool, Refused> {
+        if !self
+            .list::<Stored>("releases")
+            .await?
+            .values()
+            .any(|it| it.is_imported && it.version == version.as_str())
+        {
+            return Ok(false);
+        }
+        for (name, _) in self.list::<String>("channels").await?.iter().filter(|it| it.1 == version.as_str()) {
+            self.change(Method::DELETE, &["channels", name], Value::Null).await?;
+            tracing::info!("channel {name} no longer offers {version}, which the feed does not have");
+        }
+        self.change(Method::DELETE, &["releases", version.as_str()], Value::Null).await.map(|()| true)
+    }
+
     /// Creates the group of a channel.
     ///
     /// # Errors

@@ -102,6 +102,8 @@ fn the_example_is_deployed_broken_and_rolled_back_without_a_failed_request() {
         "cd ci; git remote set-url origin git@example.com:other/files; fleetctl up",
         "pass --yes",
     );
+    operator.expect_error("cd ci; fleetctl run expire true", "pass --yes");
+    operator.expect_error("cd ci; fleetctl down", "pass --yes");
     operator.expect_error("cd ci; fleetctl --context production up", "unknown context");
 }
 
@@ -149,6 +151,15 @@ volumes: {{data: }}"
         "fleetctl up; proactl backup target set {SFTP} --ssh-key backup-key; proactl backup run"
     ));
     assert_eq!(operator.run("fleetctl outdated --no-legend"), "");
+    // The machine has the image now, but this project still has no login.
+    let other = |flags: &str| {
+        format!("echo 'services: {{web: {{image: {image}, init: true}}}}' | fleetctl -p other up {flags} -")
+    };
+    operator.expect_error(&other("--pull"), "could not pull its image");
+    operator.expect(
+        &format!("fleetctl down other; {}; fleetctl down other", other("")),
+        "runs the copy that a machine had",
+    );
     push("two", "exec httpd -f -h /www");
     operator.expect("fleetctl outdated", "automatic");
 

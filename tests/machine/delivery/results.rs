@@ -53,7 +53,10 @@ fn what_is_deployed_is_what_was_last_built() {
         "new test",
     );
     operator.expect("fleetctl cp web:/value /dev/stdout | cat", "new test");
-    operator.expect_error("fleetctl start hangs", "time limit");
+    operator.expect_error(
+        "fleetctl start hangs 2>&1 | grep -e 'time limit' -e 'Last log lines' | wc -l; false",
+        "2",
+    );
     let cache = "find /var/tmp -name downloaded | wc -l";
     assert_eq!(site.machines[0].ask(cache), "1\n");
     operator.run("proactl disk prune --all");

@@ -180,6 +180,13 @@ fn a_new_cluster_follows_its_images_feed_and_refuses_bad_ones() {
     // The machines that take turns copy a payload from each other.
     assert_eq!(payloads_served(operator), "delta-2.1 delta-2.2 full-2.2 delta-2.3");
 
+    publisher.publish("2.5", true, 0);
+    operator.wait_for(CHANNEL, &["stable\t2.5"]);
+    operator.run("proa-release feed --keys build/keys --withdraw 2.5 public");
+    operator.wait_for(&format!("echo offers=$({CHANNEL} | grep -c 2.5)"), &["offers=0"]);
+    // The next publisher's release is lower than this one.
+    publisher.publish("4.0", true, 0);
+    operator.wait_for(CHANNEL, &["stable\t4.0"]);
     another_publisher_needs_its_fingerprint(site);
 }
 

@@ -146,6 +146,15 @@ impl Check<'_> {
         let server = updates::server(daemon).await?;
         let overview = server.overview().await?;
         let mut channels = self.channels(&overview).await?;
+        for (name, channel) in &mut channels {
+            if channel.is_retracted(&feed, self.subscription.adoption.is_some())
+                && let Some(version) = &channel.current
+                && server.retract(version).await?
+            {
+                self.subscription.delivered.remove(name);
+                (channel.current, channel.delivered) = (None, None);
+            }
+        }
         let names = Vec::from_iter(channels.keys().cloned()).join(", ");
         channels.retain(|name, _| !feed.channel(name, ARCHITECTURE).is_empty());
         let blocked = view::blocked_versions().await?;

@@ -127,6 +127,11 @@ fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) 
         let remedy = format!("read fleetctl journal {name}, and deploy a fix with fleetctl up");
         findings.error("failed-deploy", format!("service {name} failed: {}", failure.reason), remedy);
     }
+    if let Some(secrets) = list(&service.old_secrets) {
+        let cause =
+            format!("service {name} has failed with the new value of {secrets}, and still has the old one");
+        findings.error("failed-deploy", cause, format!("repair the cause, and run fleetctl restart {name}"));
+    }
     if service.stopped {
         let remedy = format!("run fleetctl start {name}, or fleetctl scale {name}=0 if it is to stay down");
         findings.warning("stopped-service", format!("service {name} was stopped"), remedy);

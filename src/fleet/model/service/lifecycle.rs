@@ -93,7 +93,8 @@ fn redeploy(
     }
     operations::check_idle(catalog, &target.spec.all_sources())?;
     let (submission, restart_of) = (catalog.services[name].revision.0, Some(record.target));
-    let version = Version { cause: Cause::Up, submission, restart_of, ..target.clone() };
+    let secrets = catalog.resolve_secrets(&target.spec.secrets).unwrap_or(target.secrets.clone());
+    let version = Version { cause: Cause::Up, submission, restart_of, secrets, ..target.clone() };
     let change = Change::new(name, "restart", &[record.last_version + 1]);
     Ok((write_service(catalog, name, record, Some(&version)), change))
 }

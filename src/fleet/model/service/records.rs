@@ -269,6 +269,9 @@ pub struct Version {
     /// Whether a pull has reported them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub inspected: bool,
+    /// Whether only a registry may resolve its tag, as after `up --pull`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub must_pull: bool,
     /// The cause of the version.
     pub cause: Cause,
     /// The version that `fleetctl restart` has copied.

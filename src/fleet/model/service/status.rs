@@ -74,6 +74,9 @@ pub struct ServiceStatus {
     /// The runs of a scheduled job.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub runs: Option<Runs>,
+    /// The secrets whose current values it has failed with, and so does not have.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub old_secrets: Vec<Name>,
     /// The latest release of its stack.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub release: Option<super::release::Summary>,
@@ -259,6 +262,13 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         port: route.port,
         certificate: route.tls_host().map(|host| certificates::describe(catalog, host, now_unix_s)),
     });
+    let target = catalog.target(name)?;
+    let is_old = |(secret, id): &(&Name, &super::records::SecretId)| {
+        catalog
+            .secrets
+            .get(secret)
+            .is_some_and(|it| it.id != **id && record.attempted_secrets.get(secret) == Some(&it.id))
+    };
     Some(ServiceStatus {
         name: name.clone(),
         stack: record.stack.clone(),
@@ -272,7 +282,10 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         waiting: record.waiting.clone(),
         failure: record.failure.clone(),
         replicas,
-        notes: volumes::image::notes(catalog.target(name)?, &record.stack, name),
+        notes: (volumes::image::notes(target, &record.stack, name).into_iter())
+            .chain(super::tags::fallback_note(target))
+            .collect(),
+        old_secrets: target.secrets.iter().filter(is_old).map(|it| it.0.clone()).collect(),
         unsafe_defaults: unsafe_defaults::of(spec),
         history: catalog.versions_of(name).map(version).collect(),
         dependencies: spec.depends_on.keys().cloned().collect(),

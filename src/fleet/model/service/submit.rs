@@ -250,11 +250,13 @@ pub fn submit(
             return Err(conflict("it was modified concurrently; try again".to_owned()));
         }
         let (confidential, image) = (sealed.id.clone(), tags.deployed(&spec));
+        let must_pull = options.pull && tags::movable(&spec).is_some();
         let mut version = Version {
             spec,
             confidential,
             secrets,
             submission: request.read_at.0,
+            must_pull,
             image,
             ..Version::default()
         };

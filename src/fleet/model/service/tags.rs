@@ -22,6 +22,16 @@ pub fn pinned(version: &Version) -> Option<(String, &String)> {
     Some((movable(&version.spec)?, version.image.as_ref().filter(|it| it.contains('@'))?))
 }
 
+/// The note for a version that runs a machine's own copy of a registry's image, because the pull has failed.
+pub(super) fn fallback_note(version: &Version) -> Option<String> {
+    let tag = movable(&version.spec).filter(|it| version.image.as_ref() == Some(it))?;
+    // Any other name may be that of an image that was built on the machine.
+    let is_remote = tag.split_once('/').is_some_and(|(host, _)| host.contains(['.', ':']));
+    is_remote.then(|| {
+        format!("{tag} could not be pulled, so it runs the copy that a machine had; see fleetctl outdated")
+    })
+}
+
 /// The tags of one submission.
 pub(super) struct Tags {
     /// Those that one service resolves again, and so all do.

@@ -32,7 +32,11 @@ pub fn image(spec: &Spec) -> Option<(String, PullPolicy)> {
 pub(super) fn unit(stack: &Name, service: &Name, version: &Version, replica: &Replica) -> UnitFile {
     let mut options = match image(&version.spec) {
         Some(_) if replica.phase == Phase::Preparing => {
-            container_unit::pull(&instance(stack, service, version, replica.slot))
+            let mut instance = instance(stack, service, version, replica.slot);
+            if version.must_pull && version.image.is_none() {
+                instance.container.pull = PullPolicy::Always;
+            }
+            container_unit::pull(&instance)
         }
         Some(_) | None => workload(stack, service, version, replica.slot),
     };

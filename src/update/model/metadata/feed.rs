@@ -155,6 +155,11 @@ pub enum BadFeed {
          update follow URL"
     )]
     UnknownKey,
+    /// A key set that the publisher has replaced has signed it.
+    #[error(
+        "the feed is signed with a retired key of this publisher, which may have been stolen; do not follow it"
+    )]
+    RetiredKey,
     /// It precedes one that was accepted.
     #[error("the feed of {} UTC is older than one that the cluster has seen; it is replayed or a stale copy", utc(*.0))]
     Replayed(u64),
@@ -260,12 +265,17 @@ impl Feed {
         listed
     }
 
-    /// Lists a release, and drops those beyond [`HISTORY`]. One that is listed already keeps its date.
+    /// Lists a release, and drops those beyond [`HISTORY`]. One that is listed already keeps its date, its
+    /// security flag and its downloads, and its fixes unless it gets others.
     pub fn add(&mut self, mut entry: Entry) {
         let (channel, architecture) = (entry.channel.clone(), entry.architecture.clone());
         let is_peer = |it: &Entry| it.channel == channel && it.architecture == architecture;
         if let Some(at) = self.releases.iter().position(|it| is_peer(it) && it.version == entry.version) {
-            entry.published_unix_s = self.releases.remove(at).published_unix_s;
+            let old = self.releases.remove(at);
+            (entry.published_unix_s, entry.is_security) =
+                (old.published_unix_s, old.is_security || entry.is_security);
+            entry.files = old.files.into_iter().chain(entry.files).collect();
+            entry.fixes = if entry.fixes.is_empty() { old.fixes } else { entry.fixes };
         }
         self.releases.push(entry);
         if let Some(dropped) = self.channel(&channel, &architecture).get(HISTORY).map(|it| it.version.clone())

@@ -138,7 +138,7 @@ pub enum Refusal {
     /// No signature is by a key of the set.
     #[error(
         "not signed by any trusted key: sign releases with the keys that this machine's image \
-         was built with"
+         was built with, or with their successors after a rotation"
     )]
     WrongKey,
     /// Too few signatures by different keys of the set are right.

@@ -263,8 +263,9 @@ pub fn history(catalog: &Catalog, stack: &Name) -> BTreeMap<u32, Release> {
         return (1..).zip(found.filter(|it| !it.services.is_empty())).collect();
     };
     let is_settled = !latest.state.is_open() && services(catalog, stack).all(|(_, it)| !it.is_deploying());
-    let is_recorded =
-        current(&all).is_some_and(|(_, it)| rollback::differences(catalog, stack, it).is_empty());
+    let is_complete = |it: &Release| it.services.keys().all(|name| running.services.contains_key(name));
+    let is_recorded = current(&all)
+        .is_some_and(|(_, it)| is_complete(it) && rollback::differences(catalog, stack, it).is_empty());
     if is_settled && !is_recorded && !running.services.is_empty() {
         (running.origin, running.rejected) = (latest.origin.clone(), latest.rejected.clone());
         all.insert(last + 1, running);

@@ -98,6 +98,16 @@ impl Origin {
         Some(is_same && self.directory == other.directory)
     }
 
+    /// The reason to ask before these files remove the project of `latest`.
+    pub fn concern_for_removal(&self, name: &Name, latest: &Release) -> Option<String> {
+        let old = latest.origin.as_ref()?;
+        let is_other_environment = !self.environment.is_empty() && self.environment != old.environment;
+        let stack = Stack { name: name.clone(), services: [].into() };
+        self.concern(&stack, latest).filter(|_| {
+            self.is_same_checkout(old).map_or(is_other_environment, |it| !it || is_other_environment)
+        })
+    }
+
     /// The reason to ask before `stack`, which comes from here, replaces `latest`.
     pub fn concern(&self, stack: &Stack, latest: &Release) -> Option<String> {
         let (old, name) = (latest.origin.as_ref()?, &stack.name);

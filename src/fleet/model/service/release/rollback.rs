@@ -227,9 +227,21 @@ impl<'a> Rollback<'a> {
                      release from fleetctl history {stack}"
                 )));
             }
+            (None, Some((_, it)))
+                if !differs(it) && latest.base.is_some_and(|base| latest.cause == Cause::Rollback(base)) =>
+            {
+                return Err(conflict(format!(
+                    "release {last} has canceled a deployment already; to go further, pass --to with a release from \
+                     fleetctl history {stack}"
+                )));
+            }
             (None, _) => {
                 let earlier = history.iter().rev().find(|(_, it)| it.state == State::Deployed && differs(it));
-                *earlier.ok_or_else(|| conflict("no earlier release was deployed successfully".into()))?.0
+                *earlier
+                    .ok_or_else(|| {
+                        conflict("no earlier release that was deployed differs from what runs".into())
+                    })?
+                    .0
             }
         };
         let unknown =
@@ -324,6 +336,11 @@ impl<'a> Rollback<'a> {
             txns.push(txn);
             report.changes.push(change);
         }
+        let is_gone = |(name, it): &(&Name, &super::Member)| it.find(catalog, name).is_none();
+        let gone = self.release.services.iter().filter(is_gone);
+        report.warnings.extend(gone.map(|(name, _)| {
+            format!("{name} was removed by fleetctl down; only fleetctl up brings it back")
+        }));
         let origin = self.release.origin.clone();
         record(catalog, (&self.stack, request), (self.cause.clone(), origin), &mut txns, &mut report);
         Ok((merge(catalog, txns), report))

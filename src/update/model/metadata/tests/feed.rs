@@ -130,7 +130,7 @@ fn each_channel_and_architecture_keeps_its_own_history() {
     feed.add(Entry { published_unix_s: 0, is_security: false, ..entry("1.12") });
     let listed = feed.channel("stable", "x86_64");
     assert_eq!((listed.len(), listed[HISTORY - 1].version.as_str()), (HISTORY, "1.3"));
-    assert_eq!(listed[0], &Entry { is_security: false, ..entry("1.12") });
+    assert_eq!(listed[0], &entry("1.12"));
     assert_eq!(feed.channel("stable", "aarch64").len(), 1);
 }
 

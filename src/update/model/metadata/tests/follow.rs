@@ -80,6 +80,10 @@ fn only_another_publishers_feed_is_an_adoption() {
     let forged = rooted(2, 9, 99);
     let chain = vec![sign(forged.render(), &[1, 9, 99])];
     assert!(switch(&own, signed(&Feed { keys: forged, ..feed() }, 9, chain)).is_err());
+    let rotated = Subscription { keys: Some(rooted(2, 2, 100)), ..own.clone() };
+    assert!(
+        switch(&rotated, signed(&feed(), 1, vec![])).is_err_and(|it| it.to_string().contains("retired key"))
+    );
 
     let adopted =
         switch(&own, signed(&Feed { keys: theirs.clone(), ..feed() }, 9, vec![])).expect("self-signed");

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proa_fleet_model::service::auto_update::Update;
-use proa_fleet_model::service::lifecycle;
 use proa_fleet_model::service::release::rollback::Target;
 use proa_fleet_model::service::release::{self, Cause, Release, State};
 use proa_fleet_model::service::spec::{Condition, Definition, Spec};
 use proa_fleet_model::service::submit::Options;
+use proa_fleet_model::service::{commands, lifecycle};
 
 use super::simulation::{Simulation, named, service, volume, web};
 
@@ -205,6 +205,24 @@ fn a_failure_takes_all_services_back_and_names_the_migration_without_repeating_i
     assert!(history(&world, "s")[&2].notes[0].starts_with("the job s-migrate has already run"));
     let again = world.rollback(Target::Project(&named("s"), None)).unwrap_err();
     assert!(again.message.contains("release 1 is back already"), "{again:?}");
+}
+
+#[test]
+fn a_repeated_cancellation_and_a_removed_service_are_reported() {
+    let (mut world, stack) = (deployed(&["s"], true), named("s"));
+    assert!(up(&mut world, &project("s", 1), false));
+    world.settle();
+    assert!(up(&mut world, &project("s", 2), false));
+    world.apply(world.rollback(Target::Project(&stack, None))).unwrap();
+    world.settle();
+    assert!(world.rollback(Target::Project(&stack, None)).unwrap_err().message.contains("has canceled"));
+    world
+        .apply(commands::down(world.store.cluster.catalog(), &named("s-worker"), commands::Volumes::Keep))
+        .unwrap();
+    world.settle();
+    assert!(!release::current(&history(&world, "s")).unwrap().1.services.contains_key(&named("s-worker")));
+    let report = world.apply(world.rollback(Target::Project(&stack, Some(1)))).unwrap();
+    assert!(report.warnings.iter().any(|it| it.starts_with("s-worker was removed")), "{report:?}");
 }
 
 #[test]

@@ -276,7 +276,18 @@ fn a_changed_secret_rolls_its_users_once_and_old_values_expire_with_the_history(
     world.set_secret("bad");
     world.settle();
     assert_eq!((world.status("s-web").version, world.status("s-web").history.len()), (1, 2));
+    assert_eq!(world.status("s-web").old_secrets, [named("token")]);
     world.faulty.clear();
+    let mut restarted = world.clone();
+    restarted
+        .apply(proa_fleet_model::service::lifecycle::restart(
+            world.store.cluster.catalog(),
+            &named("s-web"),
+            0,
+        ))
+        .unwrap();
+    restarted.settle();
+    assert_eq!((restarted.status("s-web").version, restarted.status("s-web").old_secrets), (3, vec![]));
     for round in 0..11 {
         world.set_secret(&format!("value{round}"));
         world.settle();
