@@ -85,5 +85,10 @@ fn a_stack_that_exhausts_its_quota_leaves_the_store_to_the_others() {
     let accepted = fill(second, "blog", V2, "/shared/one");
     assert!(accepted > 40, "{accepted}");
     cluster.machines.iter().for_each(takes_its_lock);
-    wait_for_finding(first, "the stack blog writes more than its quota of 2.0 MiB per hour");
+    // On a slow disk, the first refusal comes before a merge that frees space and so ends the throttling.
+    let finding = "proactl doctor | grep 'store-quota.*blog writes more than its quota of 2.0 MiB per hour'";
+    proa_test_support::etcd::wait_for(finding, || {
+        fill(second, "blog", V2, "/shared/one");
+        first.run(finding).status.success().then_some(())
+    });
 }
