@@ -114,8 +114,11 @@ impl Signer {
 /// A file is missing, damaged or signed with other keys. The feed is then unchanged.
 pub fn write(out: &Path, keys: &Path, changes: &Changes) -> Result<Feed, Error> {
     let (signer, path) = (Signer::read(keys)?, out.join(feed::FILE));
+    let no_feed = || content(&path, "there is no feed to renew; pass --add RELEASE");
     if changes.add.is_some() {
         fs::create_dir_all(out).map_err(file("creating the directory", out))?;
+    } else if !out.exists() {
+        return Err(no_feed());
     }
     let _lock = fs::File::open(out).and_then(|it| it.lock().map(|()| it)).map_err(file("opening", out))?;
     let old = path.exists().then(|| read_feed(&path, &signer)).transpose()?;
@@ -126,7 +129,7 @@ pub fn write(out: &Path, keys: &Path, changes: &Changes) -> Result<Feed, Error> 
         changes.add.as_ref().map(|it| copy_release(&output, it, &signer, changes.now_unix_s)).transpose()?;
     let app = old.as_ref().map(|it| &it.app).or(added.as_ref().map(|(app, _)| app));
     let mut feed = Feed {
-        app: app.ok_or_else(|| content(&path, "there is no feed to renew; pass --add RELEASE"))?.clone(),
+        app: app.ok_or_else(no_feed)?.clone(),
         // With the time as its floor, it still grows if the directory is lost.
         sequence: old.as_ref().map_or(0, |it| it.sequence.saturating_add(1)).max(changes.now_unix_s),
         issued_unix_s: changes.now_unix_s,

@@ -90,7 +90,7 @@ fn check(payload: &[u8], new: &Slot, old: Option<&Slot>) -> Result<(), String> {
     };
     match apply(payload, &expected, old.map_or(&[][..], |old| &old.data))? == new.data {
         true => Ok(()),
-        false => Err("its steps produce different data".to_owned()),
+        false => Err("applying it produces different data".to_owned()),
     }
 }
 

@@ -9,7 +9,7 @@ typed_rebuild=$(block 'proa-release rebuild' docs/publishing.md | sed 's,~/proa/
 root=$PWD programs=${PROA_BIN%/*} image=$(realpath "$PROA_IMAGE_DIR")
 debian=$(PROA_PACKAGES=$image/packages.list buildroot/debian.sh)
 work=$(mktemp -d)
-trap 'kill "${server:-}" 2>/dev/null; rm -rf "$work"' EXIT
+trap 'kill "${server:-}" 2>/dev/null || true; rm -rf "$work"' EXIT
 tests/package/checkout.sh "$work"
 cd "$work"
 export XDG_CACHE_HOME=$work/cache PROA_KEYS=$work/keys PROA_APT_SOURCES=$work/sources.list PATH=$programs:$PATH

@@ -72,8 +72,11 @@ fn a_stack_that_exhausts_its_quota_leaves_the_store_to_the_others() {
     assert_eq!(fill(second, "blog", V3, "/shared/$number"), 10);
     wait_for_finding(first, "the stack blog uses 95% of its quota of 1.0 MiB");
 
-    // More than the whole store: v3 history is compacted.
-    let overwrite = format!("key=/shared/0; for number in $(seq 400); do {V3} >/dev/null || exit; done");
+    // More than the whole store: v3 history is compacted. A heavy writer is refused while it outruns that.
+    let overwrite = format!(
+        "key=/shared/0; refused=0; for number in $(seq 400); do until {V3} >/dev/null; do
+             refused=$((refused + 1)); [ $refused -le 30 ] || exit; sleep 1; done; done"
+    );
     expect(first, &in_stack("blog", &overwrite), 0, &[]);
 
     up(first, "blog", "access: store, store_quota: 2m");
@@ -82,13 +85,12 @@ fn a_stack_that_exhausts_its_quota_leaves_the_store_to_the_others() {
     first.wait_for("! proactl doctor | grep store-quota");
 
     // v2 keeps more history than this store holds.
-    let accepted = fill(second, "blog", V2, "/shared/one");
-    assert!(accepted > 40, "{accepted}");
-    cluster.machines.iter().for_each(takes_its_lock);
-    // On a slow disk, the first refusal comes before a merge that frees space and so ends the throttling.
+    // On a slow disk, a refusal can come before a merge that frees space and so ends the throttling.
     let finding = "proactl doctor | grep 'store-quota.*blog writes more than its quota of 2.0 MiB per hour'";
+    let mut accepted = 0;
     proa_test_support::etcd::wait_for(finding, || {
-        fill(second, "blog", V2, "/shared/one");
-        first.run(finding).status.success().then_some(())
+        accepted += fill(second, "blog", V2, "/shared/one");
+        cluster.machines.iter().for_each(takes_its_lock);
+        (accepted > 40 && first.run(finding).status.success()).then_some(())
     });
 }
