@@ -2,7 +2,7 @@
 
 use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::registry::PREFIX;
-use proa_fleet_model::service::{name::Name, tags};
+use proa_fleet_model::service::{name::Name, release, tags};
 use proa_fleet_registry::store::Place;
 use proa_image_model::registry::{Comparison, Login, Tag};
 use proa_image_store::registry;
@@ -29,9 +29,8 @@ pub async fn resolve(tag: Tag) -> Result<String> {
 
 /// The state of a service's tag, if a registry decides what its image is.
 pub async fn compare(host: &Host, service: &Name) -> Result<Option<Comparison>> {
-    let word = service.as_str().split('-').next().unwrap_or_default();
-    let places = [("services", service.as_str()), ("versions", service.as_str()), ("releases", word)];
-    let places = places.map(|(kind, name)| Place::Under(format!("{PREFIX}{kind}/{name}")));
+    let [record, versions] = ["services", "versions"].map(|kind| format!("{PREFIX}{kind}/{service}"));
+    let places = [record, versions, release::prefix_of(service.as_str())].map(Place::Under);
     let cluster = Cluster::from_entries(host.fleet()?.registry.read_together(&places).await?.entries);
     let unknown = || Error::new(Code::NotFound, format!("service {service} does not exist"));
     let catalog = cluster.catalog();

@@ -7,7 +7,7 @@ use proa_fleet_model::api::ApiError;
 use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::registry::{PREFIX, Revision};
 use proa_fleet_model::service::container::Confidential;
-use proa_fleet_model::service::name::Name;
+use proa_fleet_model::service::name::{Name, first_word};
 use proa_fleet_model::service::records::SecretId;
 use proa_fleet_model::service::release::rollback::{self, Resealed, Rollback, Target};
 use proa_fleet_model::service::release::{self, origin};
@@ -16,7 +16,7 @@ use proa_fleet_model::service::{backup, features, schedule, store_prefixes};
 use proa_fleet_registry::store::Place;
 
 use super::Api;
-use super::services::{DEFINITIONS, Scope, UNENCRYPTED, first_word, unavailable};
+use super::services::{DEFINITIONS, Scope, UNENCRYPTED, unavailable};
 use crate::people::User;
 
 const UNAUTHENTICATED: &str = "the cluster has no key, so other stacks can reach the reserved prefixes through \
@@ -27,8 +27,8 @@ impl Scope {
     fn of_release(name: &Name) -> Self {
         let mut scope = Self::of(&DEFINITIONS);
         let own =
-            ["replicas", "releases"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{}", first_word(name))));
-        scope.places.extend(own.into_iter().chain([Place::all("machines")]));
+            [format!("{PREFIX}replicas/{}", first_word(name.as_str())), release::prefix_of(name.as_str())];
+        scope.places.extend(own.map(Place::Under).into_iter().chain([Place::all("machines")]));
         scope
     }
 }

@@ -12,7 +12,8 @@ use proa_fleet_model::lookup::failed_on;
 use proa_fleet_model::registry::{PREFIX, Revision};
 use proa_fleet_model::service::certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX, orders};
 use proa_fleet_model::service::container::SecretBytes;
-use proa_fleet_model::service::name::Name;
+use proa_fleet_model::service::features::SINCE;
+use proa_fleet_model::service::name::{Name, first_word};
 use proa_fleet_model::service::records::{CatalogKey, SecretId, SecretRecord};
 use proa_fleet_model::service::release::{self, rollback::Target};
 use proa_fleet_model::service::submit::{MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Submission};
@@ -45,11 +46,6 @@ pub(super) struct Scope {
     units: Vec<UnitName>,
 }
 
-/// The word with which a stack's name and those of all its services start.
-pub(super) fn first_word(name: &Name) -> &str {
-    name.as_str().split('-').next().unwrap_or_default()
-}
-
 impl Scope {
     pub fn of(kinds: &[&str]) -> Self {
         let places =
@@ -64,7 +60,7 @@ impl Scope {
 
     /// The services of the same stack, and perhaps others.
     fn stack_of(service: &Name) -> Self {
-        let word = first_word(service);
+        let word = first_word(service.as_str());
         let places = ["services", "versions"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{word}")));
         Self { places: places.into(), units: Vec::new() }
     }
@@ -136,7 +132,7 @@ impl Api {
             ServiceRoute::Down(name, volumes) => {
                 let deletes = *volumes == commands::Volumes::Delete;
                 let mut scope = Scope::of(if deletes { &VOLUMES } else { &DEFINITIONS });
-                scope.places.push(Place::Under(format!("{PREFIX}releases/{}", first_word(name))));
+                scope.places.push(Place::Under(release::prefix_of(name.as_str())));
                 let work = self.apply(scope, |it, _| commands::down(it.catalog(), name, *volumes));
                 user.change(
                     if deletes { "remove stack and volumes" } else { "remove stack" },
@@ -240,7 +236,7 @@ impl Api {
         let own = ["services", "versions", "replicas", "units", "states"]
             .map(|kind| format!("{PREFIX}{kind}/{name}"));
         let shared = ["secrets", "orders"].map(|kind| format!("{PREFIX}{kind}/"));
-        let releases = format!("{PREFIX}releases/{}", name.split('-').next().unwrap_or_default());
+        let releases = release::prefix_of(name);
         let places: Vec<Place> = own.into_iter().chain(shared).chain([releases]).map(Place::Under).collect();
         let mut excerpt = self.read(&places).await?;
         // Any machine's record may have a vote that a replica's machine is unreachable.
@@ -297,8 +293,7 @@ impl Api {
             )));
         }
         if login::is_scoped(name) {
-            self.require(Feature { name: "a login for a path or a project", needs: ClusterVersion(0, 3) })
-                .await?;
+            self.require(Feature { name: "a login for a path or a project", needs: SINCE }).await?;
         }
         let parsed = name.as_str().starts_with(OWN_PREFIX).then(|| certificates::parse(&value));
         let certificate = parsed.transpose().map_err(refuse)?.map(|(certificate, _)| certificate);
@@ -330,7 +325,7 @@ impl Api {
         let Some((service, number)) = unit.prefix().parse::<Name>().ok().zip(number) else {
             return Ok(Cluster::default());
         };
-        let releases = Place::Under(format!("{PREFIX}releases/{}", first_word(&service)));
+        let releases = Place::Under(release::prefix_of(service.as_str()));
         let keys = [CatalogKey::Replica(service.clone(), number), CatalogKey::Service(service)];
         let [replica, service] = keys.map(|key| Place::Key(key.into()));
         let snapshot = self.store.read_together(&[replica, service, releases]).await;

@@ -27,6 +27,11 @@ impl Name {
     }
 }
 
+/// The word with which a stack's name and those of all its services start.
+pub fn first_word(name: &str) -> &str {
+    name.split('-').next().unwrap_or_default()
+}
+
 impl FromStr for Name {
     type Err = BadName;
 

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::progress::steps;
 use super::catalog::{Catalog, Stored};
-use super::name::Name;
+use super::name::{Name, first_word};
 use super::records::{CatalogKey, Failure, ServiceRecord, Version};
 use super::submit::Report;
 use super::{is_default, template};
-use crate::registry::{Key, Revision};
+use crate::registry::{Key, PREFIX, Revision};
 use crate::txn::{Op, Txn, json, put, unchanged};
 use origin::Origin;
 
@@ -276,6 +276,11 @@ pub fn history(catalog: &Catalog, stack: &Name) -> BTreeMap<u32, Release> {
 /// The last release that was deployed.
 pub fn current(history: &BTreeMap<u32, Release>) -> Option<(u32, &Release)> {
     history.iter().rev().find(|(_, it)| it.state == State::Deployed).map(|(number, it)| (*number, it))
+}
+
+/// The prefix of the release records of the stack with this name or service, and perhaps of others.
+pub fn prefix_of(name: &str) -> String {
+    format!("{PREFIX}releases/{}", first_word(name))
 }
 
 fn key(stack: &Name, number: u32) -> Key {
