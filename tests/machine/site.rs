@@ -70,6 +70,12 @@ impl Site {
         Self::start_on(Storage::LossyDisk, count, String::new)
     }
 
+    /// Like [`Self::start_with`], with `/var` in memory. A machine builds only while 15 % or 10 GiB of its disk are
+    /// free, which the host's disk does not guarantee.
+    pub fn start_for_builds(count: usize, parameters: &str) -> Option<Self> {
+        Self::start_on(Storage::Tmpfs, count, || parameters.to_owned())
+    }
+
     /// Like [`Self::start`], with additional kernel parameters.
     pub fn start_with(count: usize, parameters: &str) -> Option<Self> {
         Self::start_after(count, || parameters.to_owned())

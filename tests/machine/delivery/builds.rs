@@ -62,7 +62,7 @@ fn assert_page(address: &str, want: &str) {
 
 #[test]
 fn an_edit_reaches_all_replicas_and_outlives_the_machine_that_built_it() {
-    let Some(mut site) = Site::start(3) else { return };
+    let Some(mut site) = Site::start_for_builds(3, "") else { return };
     load_base(&site);
     write_project(&site);
     let operator = &site.operator;
@@ -128,7 +128,7 @@ fn an_edit_reaches_all_replicas_and_outlives_the_machine_that_built_it() {
 
 #[test]
 fn both_kinds_of_backup_bring_images_to_a_new_cluster() {
-    let Some(mut site) = Site::start(1) else { return };
+    let Some(mut site) = Site::start_on_lossy_disks(1) else { return };
     let _server = start_sftp(&site);
     site.operator.run("proactl exec -m $M1 docker save --format oci-archive bb >app.tar");
     site.operator.expect_error("head -c 100000 app.tar | fleetctl image load", "expected a complete archive");

@@ -34,7 +34,7 @@ const COMMIT: &str = "git add -A; git -c user.name=test -c user.email=test@examp
 fn the_example_is_deployed_broken_and_rolled_back_without_a_failed_request() {
     let containerfile = std::fs::read_to_string(format!("{EXAMPLE}/Containerfile")).unwrap();
     let image = Image::of(&format!("{} postgresql-17", containerfile.split('"').nth(1).unwrap()));
-    let Some(site) = Site::start(1) else { return };
+    let Some(site) = Site::start_for_builds(1, "") else { return };
     image.import(&site.machines[0], "packages");
     let (operator, web) = (&site.operator, "10.99.0.1:8000");
     operator.run(&format!(

@@ -25,7 +25,7 @@ services:
 
 #[test]
 fn what_is_deployed_is_what_was_last_built() {
-    let Some(site) = Site::start(1) else { return };
+    let Some(site) = Site::start_for_builds(1, "") else { return };
     load_base(&site);
     let operator = &site.operator;
     operator.run("mkdir -p web/app/private; touch web/app/{private/key,a.md,kept}");

@@ -29,7 +29,7 @@ volumes: {{data: }}"
 
 #[test]
 fn the_everyday_verbs_work_with_short_names() {
-    let Some(site) = Site::start_with(2, "fleet.listen=0.0.0.0:49153") else { return };
+    let Some(site) = Site::start_for_builds(2, "fleet.listen=0.0.0.0:49153") else { return };
     write_project(&site);
     let operator = &site.operator;
     operator.expect_error("fleetctl up wbe", "expected one of agent, db, report, web");
