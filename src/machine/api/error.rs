@@ -89,8 +89,11 @@ impl Error {
         let (json, text) =
             (serde_json::from_slice::<Value>(body).unwrap_or_default(), String::from_utf8_lossy(body));
         let error = &json["error"];
-        let code = Code::deserialize(&error["reason"]).unwrap_or(Code::of_status(status));
-        Self::new(code, error["message"].as_str().or(error.as_str()).unwrap_or(text.trim()))
+        let message = error["message"].as_str().or(error.as_str()).unwrap_or(text.trim());
+        // fleetd, and proad of version 0.2, send no reason.
+        let implied =
+            if message.starts_with("no such route") { Code::UnknownRoute } else { Code::of_status(status) };
+        Self::new(Code::deserialize(&error["reason"]).unwrap_or(implied), message)
     }
 
     /// The body of its response, in the format of fleet's API.
@@ -142,6 +145,12 @@ mod tests {
             let error = Error::of_response(status, Error::new(code, "text").body().to_string().as_bytes());
             assert_eq!((error.code, error.message.as_str()), (code, "text"));
         }
+    }
+
+    #[test]
+    fn an_unknown_route_of_the_last_release_is_not_a_missing_object() {
+        let body = br#"{"error": {"code": 404, "message": "no such route: GET /v1/data-disks"}}"#;
+        assert_eq!(Error::of_response(404, body).code, Code::UnknownRoute);
     }
 
     #[test]
