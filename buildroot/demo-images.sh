@@ -53,14 +53,16 @@ blob() {
 }
 
 # image NAME COMMAND: adds the directory NAME as a layer on top of the previous image.
-layers= layer_ids=
+layers= layer_ids= history=
 image() {
     tar -C "$work/$1" --sort=name --owner=0 --group=0 --numeric-owner --mtime=@1735689600 -cf "$work/$1.tar" .
     gzip -nk "$work/$1.tar"
     layers+=,$(blob layer.v1.tar+gzip "$work/$1.tar.gz")
     layer_ids+=,\"sha256:$(sha256 "$work/$1.tar")\"
-    printf '{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":["%s"]},"rootfs":{"type":"layers","diff_ids":[%s]}}' \
-        "$2" "${layer_ids#,}" >"$work/config"
+    # Without a history, podman caches no step of a build on this image.
+    history+=',{"created":"2025-01-01T00:00:00Z","created_by":"'$1'"}'
+    printf '{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":["%s"]},"rootfs":{"type":"layers","diff_ids":[%s]},"history":[%s]}' \
+        "$2" "${layer_ids#,}" "${history#,}" >"$work/config"
     printf '{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":%s,"layers":[%s]}' \
         "$(blob config.v1+json "$work/config")" "${layers#,}" >"$work/out/manifests/$1"
     blob manifest.v1+json "$work/out/manifests/$1" >/dev/null
