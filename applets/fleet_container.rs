@@ -25,7 +25,10 @@ fn usage() -> Usage {
         command("remove-volume", "Move a named volume or a stack's data directory to the trash."),
         Usage::new("exec", "Serve one fleetctl exec session on the socket passed by systemd."),
         Usage {
-            arguments: vec![Argument { help: "the timeout", ..Argument::list("SECONDS")[0] }],
+            arguments: vec![Argument {
+                help: "the timeout; for a deployer, its project and the IDs of its images follow",
+                ..Argument::list("SECONDS")[0]
+            }],
             ..Usage::new("build", "Build or load the image that proad passes on standard input.")
         },
         Usage::new("build-cleanup", "Remove the containers and files that a build has left behind."),
@@ -50,6 +53,13 @@ fn usage() -> Usage {
     ])
 }
 
+/// The limits in `[PROJECT [IMAGE-ID...]]`.
+fn confinement(words: &[&str]) -> Result<Option<job::Confinement>, ()> {
+    let [project, ids @ ..] = words else { return Ok(None) };
+    let images = ids.iter().map(|it| it.parse().map_err(drop)).collect::<Result<_, _>>()?;
+    Ok(Some(job::Confinement { project: project.parse().map_err(drop)?, images }))
+}
+
 fn main(args: Vec<String>) -> ExitCode {
     // A machine runs one of these processes for each replica.
     crate::memory::keep_nothing();
@@ -60,10 +70,10 @@ fn main(args: Vec<String>) -> ExitCode {
         ["pull", file] => pull(Path::new(file)).map(|()| 0),
         ["remove-volume", file] => remove_volume(Path::new(file)).map(|()| 0),
         ["run-attached", file] => run_attached(Path::new(file)).map(|()| 0),
-        ["build", seconds] if seconds.parse::<u64>().is_ok() => {
-            job::run(std::time::Duration::from_secs(seconds.parse().unwrap_or_default()))
-                .map(|()| 0)
-                .map_err(Into::into)
+        ["build", seconds, ref rest @ ..]
+            if let (Ok(seconds), Ok(limits)) = (seconds.parse(), confinement(rest)) =>
+        {
+            job::run(std::time::Duration::from_secs(seconds), limits.as_ref()).map(|()| 0).map_err(Into::into)
         }
         ["build-cleanup"] => job::clean_up().map(|()| 0).map_err(Into::into),
         ["exec"] => serve_exec().map(|()| 0),

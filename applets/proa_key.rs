@@ -95,7 +95,7 @@ struct List {
 }
 
 /// A file for no day would open nothing.
-fn days(word: &str) -> Result<u32, String> {
+pub(crate) fn days(word: &str) -> Result<u32, String> {
     let days = word.parse().ok().filter(|days| *days > 0);
     days.ok_or_else(|| "expected a whole number of days, at least 1".to_owned())
 }
@@ -173,7 +173,7 @@ fn main(args: Vec<String>) -> ExitCode {
 }
 
 /// What is redirected into a new file is nobody else's, whatever the shell's umask.
-fn keep_to_the_owner() -> io::Result<()> {
+pub(crate) fn keep_to_the_owner() -> io::Result<()> {
     let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let metadata = file.metadata()?;
     match metadata.is_file() && metadata.len() == 0 {
@@ -240,6 +240,9 @@ fn warn(warning: &str) {
 fn issue(asked: &Person) -> Result<String, Box<dyn std::error::Error>> {
     let Person { name, role, days, endpoints } = asked;
     check_name(name).map_err(|error| format!("--name: {error}"))?;
+    if role.has_projects() {
+        return Err(format!("a {role} has projects; issue it with proactl identity issue").into());
+    }
     let made_unix_s = now_unix_s()?;
     let until_unix_s = made_unix_s + u64::from(*days) * 86_400;
     let authority = authority()?;

@@ -303,7 +303,16 @@ fn main(args: Vec<String>) -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(errors) => {
             for error in errors {
-                eprintln!("{}", proa_base::cli::chain(&error));
+                match error {
+                    // A deployer's refusal has one line for each key.
+                    Error::Remote(remote::Error::Refused {
+                        status: http::StatusCode::FORBIDDEN,
+                        message,
+                    }) => {
+                        eprintln!("{}", proa_base::text::printable_lines(&message));
+                    }
+                    _ => eprintln!("{}", proa_transport::tls::with_remedy(proa_base::cli::chain(&error))),
+                }
             }
             ExitCode::FAILURE
         }
@@ -364,7 +373,7 @@ async fn run(remote: &Remote, globals: &args::Fleetctl, command: &Command) -> Re
         }
         Command::ListRoutes(args) => services::lists::routes(remote, args).await.map_err(alone),
         Command::ListVolumes(args) => services::lists::volumes(remote, args).await.map_err(alone),
-        Command::Secret(args) => services::secrets::run(remote, args).await.map_err(alone),
+        Command::Secret(args) => services::secrets::run(remote, selection, args).await.map_err(alone),
         Command::Login(args) => services::login::login(remote, selection, args).await.map_err(alone),
         Command::Logout(args) => services::login::logout(remote, selection, args).await.map_err(alone),
         Command::Journal(args) => {

@@ -27,7 +27,7 @@ enum ContextCommand {
     Remove(Remove),
 }
 
-/// Save --endpoints and a copy of --identity under a name. With --endpoints, it becomes the current context.
+/// Save --endpoints and a copy of --identity under a name. An identity from proactl identity issue names its endpoints.
 #[derive(FromArgs, ArgsInfo)]
 #[argh(subcommand, name = "add")]
 struct Add {
@@ -108,6 +108,7 @@ impl Context {
 impl Add {
     async fn run(self, target: &Target) -> Result {
         let old = contexts::load()?.contexts.remove(&self.name).unwrap_or_default();
+        let is_new = old.endpoints.is_empty();
         let pem = match (&self.key_file, &target.identity) {
             (Some(_), Some(_)) => return Err("specify only one of --identity and --key-file".into()),
             (Some(path), None) => Some(identity::issue(&proa_transport::tls::read_keys(path)?.own)?),
@@ -117,8 +118,18 @@ impl Add {
                 .map(|path| identity::read(path.as_ref()))
                 .transpose()?,
         };
+        let named = target
+            .identity
+            .as_ref()
+            .map(|path| identity::endpoints(path.as_ref()))
+            .transpose()?
+            .unwrap_or_default();
         let new = context::Context {
-            endpoints: target.endpoints()?.unwrap_or(old.endpoints),
+            endpoints: target.endpoints()?.unwrap_or(if old.endpoints.is_empty() {
+                named
+            } else {
+                old.endpoints
+            }),
             store_endpoints: self.store_endpoints.as_deref().map_or(old.store_endpoints, list),
             fleet_endpoints: self.fleet_endpoints.as_deref().map_or(old.fleet_endpoints, list),
             ..old
@@ -133,7 +144,8 @@ impl Add {
         }
         let context = contexts::save(&self.name, new, pem.as_deref())?;
         // Renewing an identity must not send the next command to another cluster.
-        let current = contexts::load()?.current.filter(|_| target.endpoints.is_none()).unwrap_or(self.name);
+        let current =
+            contexts::load()?.current.filter(|_| target.endpoints.is_none() && !is_new).unwrap_or(self.name);
         contexts::switch(&current)?;
         say(format!("The current context is {current}."));
         if pem.is_none() && diagnosis::open_store(&context).await.is_some() {

@@ -7,10 +7,12 @@ mod backup_target;
 mod config;
 mod context;
 mod disk;
+mod identity;
 mod init;
 mod inspect;
 mod output;
 mod power;
+mod project;
 mod security;
 mod shell;
 mod target;
@@ -98,6 +100,8 @@ enum Command {
     Store(backup::Store),
     Volume(volume::Volume),
     Trash(trash::Trash),
+    Identity(identity::Identity),
+    Project(project::Project),
     Key(security::Key),
     Auth(security::Auth),
 }
@@ -174,6 +178,16 @@ fn usage() -> Usage {
             "proactl trash list",
             "proactl trash restore shop_data",
             "proactl trash purge --all",
+            "proactl identity issue ci --role deployer --project shop --host shop.example.com --ci",
+            "proactl identity request anna.key",
+            "proactl identity list",
+            "proactl identity renew",
+            "proactl identity revoke ci",
+            "proactl identity offboard bob --key-file new-key.txt",
+            "proactl project grant shop --host shop.example.com --port 8080",
+            "proactl project revoke shop --port 8080",
+            "proactl project limit shop --cpus 4 --memory 8g --replicas 20",
+            "proactl project list",
             "proactl key rotate --key-file new-key.txt",
             "proactl key readmit --key-file new-key.txt 10.0.0.13",
             "proactl auth enable --key-file key.txt",
@@ -228,6 +242,7 @@ fn main(args: Vec<String>) -> ExitCode {
     proa_base::cli::end_with_reader();
     let switches = [
         "all",
+        "ci",
         "cluster",
         "confirm-parameters",
         "defaults",
@@ -243,6 +258,7 @@ fn main(args: Vec<String>) -> ExitCode {
         "no-backups",
         "no-browser",
         "no-encrypt",
+        "no-renewal",
         "no-wait",
         "previous-boot",
         "strict",
@@ -304,6 +320,8 @@ async fn run(
         Command::Store(it) => it.run(target).await,
         Command::Volume(it) => it.run(target).await,
         Command::Trash(it) => it.run(target).await,
+        Command::Identity(it) => it.run(target).await,
+        Command::Project(it) => it.run(target).await,
         Command::Key(it) => it.run(target).await,
         Command::Auth(it) => it.run(target).await,
     };

@@ -39,6 +39,9 @@ impl Target {
         {
             context.identity = Some(path.display().to_string());
         }
+        if let Some(path) = context.identity.as_ref().filter(|_| context.endpoints.is_empty()) {
+            context.endpoints = identity::endpoints(path.as_ref()).unwrap_or_default();
+        }
         if let Some(endpoints) = self.endpoints()? {
             (name, context) = (None, Context { endpoints, identity: context.identity, ..Context::default() });
         } else if context.endpoints.is_empty() && proa_base::copied::is_machine() && self.identity.is_none() {

@@ -21,6 +21,7 @@ pub mod nic;
 pub mod notify;
 pub mod peer_addresses;
 pub mod percent;
+pub mod projects;
 pub mod random;
 pub mod reboot_lock;
 pub mod safe_defaults;

@@ -34,6 +34,7 @@ pub use discovery::{FILE_NAMES, Options, Paths, project_name, project_paths};
 pub use files::{FileKind, Files, Metadata, STDIN};
 pub use loader::{Project, load};
 pub use node::{Node, Tag, Value};
+pub use quantity::parse_bytes;
 pub use shell_words::split as split_words;
 pub use translate::build::{Build, Dockerfile, Secret};
 pub use translate::{Translation, translate};

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, SerialNumber, date_time_ymd,
+    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, date_time_ymd,
 };
 
 use crate::credentials::ISSUER;
-use crate::pair::Pair;
+use crate::pair::{Pair, PublicKey};
 use crate::{ClusterKey, IdentityRecord, Role};
 
 /// A name that every machine's certificate has and no other one: who dials a machine looks
@@ -42,8 +42,9 @@ pub struct Person {
     pub made_unix_s: u64,
     /// The last second in which it is good.
     pub until_unix_s: u64,
-    /// Makes the file another one than all before.
-    pub random: [u8; 8],
+    /// Makes the file another one than all before. Only the first 8 bytes are in the certificate, so not even the
+    /// cluster key reveals the private key afterwards.
+    pub random: [u8; 24],
 }
 
 /// What somebody shows to prove who he is.
@@ -68,11 +69,7 @@ impl Person {
 impl Authority {
     /// The authority of the cluster with this key.
     pub fn new(key: &ClusterKey) -> Self {
-        let mut params = lasting();
-        params.distinguished_name.push(DnType::CommonName, format!("{ISSUER}{}", key.cluster()));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let pair = Pair::derive(key, "authority", b"");
+        let (params, pair) = describe_authority(key);
         let certificate = params.self_signed(&pair).expect("all in it was written above");
         Self { key: key.clone(), issuer: Issuer::new(params, pair), certificate }
     }
@@ -85,6 +82,14 @@ impl Authority {
     /// The same in PEM, as programs of others take it.
     pub fn pem(&self) -> String {
         self.certificate.pem()
+    }
+
+    /// The CA of the next cluster key, cross-signed by this one, in DER. With it in their chain, machines that have the
+    /// next key are still trusted by clients that know only this CA.
+    pub fn cross_sign(&self, next: &ClusterKey) -> Vec<u8> {
+        let (mut params, pair) = describe_authority(next);
+        params.use_authority_key_identifier_extension = true;
+        params.signed_by(&pair, &self.issuer).expect("all in it was written above").der().to_vec()
     }
 
     /// What a machine shows, as a server and as a client. Foreign clients look for the host
@@ -129,28 +134,71 @@ impl Authority {
 
     /// What a person shows. Nobody can serve with it.
     pub fn person(&self, person: &Person) -> Identity {
-        let Person { name, role, made_unix_s, until_unix_s, random } = person;
-        let number = [made_unix_s.to_be_bytes(), *random].concat();
-        let mut params = lasting();
-        params.serial_number = Some(SerialNumber::from_slice(&number));
-        // A clock that is far behind lets people in, too.
-        params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs((*until_unix_s).min(LAST_UNIX_S));
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(params, name, *role, &[name.as_bytes(), &number].concat())
+        let Person { name, role, made_unix_s, random, .. } = person;
+        let of = [name.as_bytes(), &made_unix_s.to_be_bytes(), random].concat();
+        self.issue(describe_person(person), name, *role, &of)
     }
 
-    fn issue(&self, mut params: CertificateParams, name: &str, role: Role, of: &[u8]) -> Identity {
+    /// The certificate for a key that its holder has generated: in DER, and in PEM with the CA's. The organizational
+    /// unit has the projects, for a role that is limited to some.
+    pub fn certify(&self, person: &Person, projects: Option<&str>, key: &PublicKey) -> (Vec<u8>, String) {
+        let mut params = describe_person(person);
+        if let Some(projects) = projects {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, projects);
+        }
+        let certificate = self.sign(params, &person.name, person.role, key);
+        (certificate.der().to_vec(), certificate.pem() + &self.pem())
+    }
+
+    fn sign(
+        &self,
+        mut params: CertificateParams,
+        name: &str,
+        role: Role,
+        key: &impl PublicKeyData,
+    ) -> Certificate {
         params.distinguished_name.push(DnType::OrganizationName, role.as_str());
         params.distinguished_name.push(DnType::CommonName, name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let pair = Pair::derive(&self.key, role.as_str(), of);
-        let certificate = params.signed_by(&pair, &self.issuer).expect("all in it was written above");
-        let key = pair.pkcs8();
-        let written = KeyPair::try_from(key.as_slice()).expect("the pair is one of the curve's");
-        let pem = [certificate.pem(), self.pem(), written.serialize_pem()].concat();
-        Identity { chain: [certificate.der().to_vec(), self.certificate()], key, pem }
+        params.signed_by(key, &self.issuer).expect("all in it was written above")
     }
+
+    fn issue(&self, params: CertificateParams, name: &str, role: Role, of: &[u8]) -> Identity {
+        let pair = Pair::derive(&self.key, role.as_str(), of);
+        let certificate = self.sign(params, name, role, &pair);
+        let pem = [certificate.pem(), self.pem(), pair.pem()].concat();
+        Identity { chain: [certificate.der().to_vec(), self.certificate()], key: pair.pkcs8(), pem }
+    }
+}
+
+fn describe_authority(key: &ClusterKey) -> (CertificateParams, Pair) {
+    let mut params = lasting();
+    params.distinguished_name.push(DnType::CommonName, format!("{ISSUER}{}", key.cluster()));
+    // A limit on the path length would make Go and OpenSSL refuse a cross-signed successor.
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    (params, Pair::derive(key, "authority", b""))
+}
+
+fn describe_person(Person { made_unix_s, until_unix_s, random, .. }: &Person) -> CertificateParams {
+    let mut params = lasting();
+    params.serial_number =
+        Some(SerialNumber::from_slice(&[&made_unix_s.to_be_bytes(), &random[..8]].concat()));
+    // A clock that is far behind lets people in, too.
+    params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs((*until_unix_s).min(LAST_UNIX_S));
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params
+}
+
+/// The name of the cluster key whose CA has this common name.
+pub fn key_of_authority(common_name: &str) -> Option<&str> {
+    common_name.strip_prefix(ISSUER)
+}
+
+/// The SHA-256 of a certificate in DER, in hexadecimal.
+pub fn certificate_fingerprint(der: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, der).as_ref())
 }
 
 /// When a person's file was made, by its certificate's number: in seconds since 1970.
@@ -197,7 +245,7 @@ mod tests {
             role: Role::Viewer,
             made_unix_s: 1_000,
             until_unix_s: 2_000,
-            random: [random; 8],
+            random: [random; 24],
         }
     }
 

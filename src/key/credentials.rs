@@ -43,7 +43,7 @@ mod tests {
         let (text, authority) = (key.reveal(), Authority::new(&key));
         let identity = |role| {
             let person =
-                Person { name: "operator".into(), role, made_unix_s: 1, until_unix_s: 2, random: [0; 8] };
+                Person { name: "operator".into(), role, made_unix_s: 1, until_unix_s: 2, random: [0; 24] };
             authority.person(&person).pem
         };
         #[rustfmt::skip]

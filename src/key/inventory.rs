@@ -1,7 +1,7 @@
 //! The inventory of identities: which ones were issued, and which ones were seen in use.
 //!
-//! Identities are issued offline, so the inventory cannot be complete. It informs operators and is
-//! never consulted for authentication.
+//! Identities are issued offline, so the inventory cannot be complete. It informs operators, who choose from it
+//! what a key rotation keeps, and is never consulted for authentication.
 
 use crate::Role;
 
@@ -22,20 +22,39 @@ pub struct IdentityRecord {
 }
 
 /// How the cluster knows of an identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sighting {
-    /// `proa-key person` recorded it.
+    /// It was recorded when it was issued.
     Issued,
-    /// A daemon accepted a connection with it.
+    /// A version 0.2 daemon accepted a connection with it.
     Seen,
+    /// A daemon accepted a connection with this certificate.
+    Presented {
+        /// The name of the cluster key that has signed it.
+        key: String,
+        /// Its [`crate::certificate_fingerprint`].
+        fingerprint: String,
+    },
 }
 
 impl Sighting {
     /// The value in the store.
-    pub fn as_str(self) -> &'static str {
+    pub fn render(&self) -> String {
         match self {
-            Self::Issued => "issued",
-            Self::Seen => "seen",
+            Self::Issued => "issued".to_owned(),
+            Self::Seen => "seen".to_owned(),
+            Self::Presented { key, fingerprint } => format!("seen {key} {fingerprint}"),
+        }
+    }
+
+    /// The inverse of [`Self::render`].
+    pub fn parse(value: &[u8]) -> Self {
+        match String::from_utf8_lossy(value).split(' ').collect::<Vec<_>>()[..] {
+            ["seen", key, fingerprint] => {
+                Self::Presented { key: key.into(), fingerprint: fingerprint.into() }
+            }
+            ["seen"] => Self::Seen,
+            _ => Self::Issued,
         }
     }
 }
@@ -94,7 +113,7 @@ pub fn revocation_warning(name: &str, is_known: bool, valid: &[&str]) -> Option<
     match (is_known, similar.is_empty()) {
         (true, true) => None,
         (true, false) => Some(still_valid),
-        (false, true) => Some(format!("{unknown}; check the spelling with `proa-key list`")),
+        (false, true) => Some(format!("{unknown}; check the spelling with `proactl identity list`")),
         (false, false) => Some(format!("{unknown}; {still_valid}")),
     }
 }
@@ -125,7 +144,7 @@ mod tests {
             ("anna",         true,  Some("\"Anna\" is NOT revoked")),
             ("ANNA ",        false, Some("\"Anna\" is NOT revoked")),
             ("keys/bob.key", false, Some("\"bob\" is NOT revoked")),
-            ("carl",         false, Some("`proa-key list`")),
+            ("carl",         false, Some("identity list")),
         ];
         for (name, is_known, want) in rows {
             let warning = revocation_warning(name, is_known, &["Anna", "bob"]);

@@ -12,19 +12,23 @@ mod credentials;
 mod disk;
 mod file;
 mod inventory;
+pub mod kept;
 mod out;
 mod pair;
 mod role;
 mod seal;
 mod secret;
 
-pub use authority::{Authority, Identity, MACHINE_HOST, Person, made_unix_s};
+pub use authority::{
+    Authority, Identity, MACHINE_HOST, Person, certificate_fingerprint, key_of_authority, made_unix_s,
+};
 pub use cipher::CipherKey;
 pub use credentials::{MAX_CREDENTIAL_BYTES, role_in};
 pub use disk::{UnlockKey, fingerprint, seal_recovery_key};
 pub use file::{BadFile, Keys};
 pub use inventory::{BadName, IDENTITIES_PREFIX, IdentityRecord, Sighting, check_name, revocation_warning};
 pub use out::{OUT_PREFIX, RETIRED_MACHINE, ShutOut};
+pub use pair::{BadPublicKey, PublicKey};
 pub use role::{BadRole, Role};
 pub use seal::TAG_BYTES;
 pub use secret::{BadKey, ClusterKey};

@@ -12,6 +12,11 @@ pub const RETIRED_MACHINE: &str = "machine:";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShutOut(pub BTreeMap<String, u64>);
 
+/// Whether a name in the list is not a user's.
+pub(crate) fn is_reserved(name: &str) -> bool {
+    name.starts_with(RETIRED_MACHINE) || name.starts_with(crate::kept::PREFIX)
+}
+
 impl ShutOut {
     /// Reads lines of a time, in seconds since 1970, and a name. What is none is left out.
     pub fn parse(text: &str) -> Self {
@@ -36,6 +41,11 @@ impl ShutOut {
     /// The lines that [`Self::parse`] reads.
     pub fn render(&self) -> String {
         self.0.iter().map(|(name, unix_s)| format!("{unix_s} {name}\n")).collect()
+    }
+
+    /// The users' names, without retired machines and the entries of [`crate::kept`].
+    pub fn users(&self) -> impl Iterator<Item = &String> {
+        self.0.keys().filter(|name| !is_reserved(name))
     }
 
     /// Whether somebody's file that was made then does not count. Of one from the future nobody knows

@@ -3,10 +3,13 @@
 //! The curve is one that every client of etcd knows. Signatures need no random number
 //! either (RFC 6979), so all machines make the same certificates.
 
+use std::{fmt, str::FromStr};
+
+use data_encoding::BASE64;
 use p256::ecdsa::signature::Signer as _;
 use p256::ecdsa::{Signature, SigningKey};
 use p256::elliptic_curve::point::AffineCoordinates as _;
-use rcgen::{Error, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
+use rcgen::{Error, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 
 use crate::ClusterKey;
 
@@ -18,6 +21,49 @@ const BEFORE_PRIVATE: &[u8] = &[
     0x04, 0x20,
 ];
 const BEFORE_PUBLIC: &[u8] = &[0xa1, 0x44, 0x03, 0x42, 0x00];
+
+/// The public key of an identity, whose private key stays with its holder. The text form is base64.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PublicKey(Vec<u8>);
+
+/// A text that is not a [`PublicKey`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid request: expected the line that `proactl identity request` has printed")]
+pub struct BadPublicKey;
+
+impl PublicKey {
+    /// A new key pair: the public key, and the private one in PEM.
+    pub fn generate(random: [u8; 16]) -> (Self, String) {
+        let pair = Pair::derive(&ClusterKey::from_random(random), "holder", b"");
+        (Self(pair.public.clone()), pair.pem())
+    }
+}
+
+impl FromStr for PublicKey {
+    type Err = BadPublicKey;
+
+    fn from_str(text: &str) -> Result<Self, BadPublicKey> {
+        let bytes = BASE64.decode(text.trim().as_bytes()).map_err(|_| BadPublicKey)?;
+        let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(&bytes).map_err(|_| BadPublicKey)?;
+        Ok(Self(key.to_sec1_point(false).as_bytes().to_vec()))
+    }
+}
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&BASE64.encode(&self.0))
+    }
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
 
 /// A key pair.
 pub struct Pair {
@@ -46,6 +92,11 @@ impl Pair {
     /// The private key in PKCS#8.
     pub fn pkcs8(&self) -> Vec<u8> {
         [BEFORE_PRIVATE, &self.signing.to_bytes(), BEFORE_PUBLIC, &self.public].concat()
+    }
+
+    /// The same in PEM.
+    pub fn pem(&self) -> String {
+        KeyPair::try_from(self.pkcs8().as_slice()).expect("the pair is one of the curve's").serialize_pem()
     }
 }
 

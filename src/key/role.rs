@@ -12,6 +12,10 @@ pub enum Role {
     Operator,
     /// A person who sees everything and changes nothing.
     Viewer,
+    /// A user who deploys and manages some projects, and has no access to the machines.
+    Deployer,
+    /// A viewer of some projects. The role has a name of its own, because version 0.2 would not apply the limit.
+    ProjectViewer,
     /// A program that keeps its own data in the store: what the cluster itself lives by
     /// is not there for it.
     App,
@@ -21,12 +25,20 @@ pub enum Role {
 
 /// A text that is no role of a person or a program.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown role {0:?}; expected operator, viewer or app")]
+#[error("unknown role {0:?}; expected operator, deployer, viewer or app")]
 pub struct BadRole(String);
 
 impl Role {
     /// Every role.
-    pub const ALL: [Self; 5] = [Self::Machine, Self::Operator, Self::Viewer, Self::App, Self::Program];
+    pub const ALL: [Self; 7] = [
+        Self::Machine,
+        Self::Operator,
+        Self::Viewer,
+        Self::Deployer,
+        Self::ProjectViewer,
+        Self::App,
+        Self::Program,
+    ];
 
     /// Its name in certificates and on command lines.
     pub fn as_str(self) -> &'static str {
@@ -34,6 +46,8 @@ impl Role {
             Self::Machine => "machine",
             Self::Operator => "operator",
             Self::Viewer => "viewer",
+            Self::Deployer => "deployer",
+            Self::ProjectViewer => "project-viewer",
             Self::App => "app",
             Self::Program => "program",
         }
@@ -49,6 +63,16 @@ impl Role {
         self.is_root() || (self == Self::Viewer && !changes)
     }
 
+    /// Whether it is limited to the projects that its certificate names.
+    pub fn has_projects(self) -> bool {
+        matches!(self, Self::Deployer | Self::ProjectViewer)
+    }
+
+    /// Whether it is the role of an identity, as opposed to a machine or its programs.
+    pub fn is_user(self) -> bool {
+        !matches!(self, Self::Machine | Self::Program)
+    }
+
     /// Whether it may do everything.
     pub fn is_root(self) -> bool {
         matches!(self, Self::Machine | Self::Operator)
@@ -60,7 +84,7 @@ impl FromStr for Role {
 
     /// Machines and their programs are what they are by the key: nobody is made one.
     fn from_str(text: &str) -> Result<Self, BadRole> {
-        let role = Self::of_certificate(text).filter(|role| !matches!(role, Self::Machine | Self::Program));
+        let role = Self::of_certificate(text).filter(|role| role.is_user());
         role.ok_or_else(|| BadRole(text.to_owned()))
     }
 }

@@ -35,6 +35,7 @@ pub fn remove_remains(unit: &UnitName) -> Result<(), Error> {
         return Err(error.into());
     }
     network::detach(unit);
+    proa_volume_executor::binds::release(unit.as_str())?;
     Ok(files::remove(&directory)?)
 }
 

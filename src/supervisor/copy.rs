@@ -13,6 +13,11 @@ use crate::{Error, connection::Connection, exec, files, output};
 
 /// The parent of the uploads in progress. `/tmp` is in memory.
 const STAGING_DIRECTORY: &str = "/var/tmp/fleet-cp";
+/// podman expands patterns in its source, and follows a link there to the machine's own files. So the entry is alone
+/// in its directory, and must not be a link.
+const UPLOAD: &str = r#"mkdir all one && tar -x -C all -f - && mv -T -- "all/$1" "one/$1" && cd one || exit 1
+    if [ -L "./$1" ]; then echo "$1 is a symbolic link; copy its target, or its directory" >&2; exit 1; fi
+    exec podman cp -- "./$2" "$3""#;
 
 /// Sends a path of the container as a tar archive.
 pub fn download(connection: &Arc<Connection>, id: &str, path: &str) -> Result<u8, Error> {
@@ -23,17 +28,15 @@ pub fn download(connection: &Arc<Connection>, id: &str, path: &str) -> Result<u8
 
 /// Unpacks the whole archive first, so that an interrupted upload changes nothing in the container.
 pub fn upload(connection: &Arc<Connection>, id: &str, source: &str, target: &str) -> Result<u8, Error> {
+    let name = source.strip_suffix("/.").unwrap_or(source);
+    if name.contains('/') || matches!(name, "" | "." | "..") {
+        return Err(Error::invalid(source, "expected the name of an entry of the archive"));
+    }
     let directory = Path::new(STAGING_DIRECTORY).join(std::process::id().to_string());
     files::remove(&directory)?;
     files::create_private_directory(&directory)?;
     let mut command = Command::new("sh");
-    command.args([
-        "-c",
-        r#"tar -x -f - && exec podman cp -- "./$1" "$2""#,
-        "sh",
-        source,
-        &format!("{id}:{target}"),
-    ]);
+    command.args(["-c", UPLOAD, "sh", name, source, &format!("{id}:{target}")]);
     command.current_dir(&directory).env("HOME", "/root");
     proa_podman_executor::exclude_from_reserve(&mut command);
     let status = run(connection, command);

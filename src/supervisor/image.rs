@@ -9,7 +9,7 @@ use std::{fs, os::fd::AsFd};
 use proa_fleet_model::images::{Digest, copy_name, id_of};
 use proa_fleet_model::runtime::image::{Reference, configuration_path};
 use proa_fleet_model::service::container::{
-    Container, PullPolicy, STATUS_PULLED, STATUS_PULLING, STATUS_VOLUMES,
+    Container, Instance, PullPolicy, STATUS_PULLED, STATUS_PULLING, STATUS_VOLUMES,
 };
 use proa_podman_executor::podman::{self, images};
 use proa_podman_executor::{STORAGE, bring};
@@ -116,9 +116,10 @@ fn download(container: &Container, options: &[&str]) -> Result<Value, Error> {
 /// # Errors
 /// If neither the registry nor this machine has the image.
 pub fn pull(unit_file: &Path) -> Result<(), Error> {
-    let container = Replica::load(unit_file)?.instance.container;
+    let Instance { container, confined, .. } = Replica::load(unit_file)?.instance;
     set_status(STATUS_PULLING);
-    let image = resolve(&container)?.unwrap_or(container.image);
+    let image = if confined { resolve_at_registry(&container) } else { resolve(&container) }?;
+    let image = image.unwrap_or(container.image);
     let mut status = format!("{STATUS_PULLED}{image}");
     let volumes = ensure(&Container { image, ..container })?.volumes();
     if !volumes.is_empty() {
@@ -126,6 +127,17 @@ pub fn pull(unit_file: &Path) -> Result<(), Error> {
     }
     set_status(&status);
     Ok(())
+}
+
+/// Like [`resolve`], but the machine's images do not count: it may have one only because of another project's login.
+fn resolve_at_registry(container: &Container) -> Result<Option<String>, Error> {
+    let image = Reference::parse(&container.image).qualified();
+    let reference = Reference::parse(&image);
+    let record = download(&Container { image: image.clone(), ..container.clone() }, &[])?;
+    match reference.digest {
+        Some(_) => Ok(None),
+        None => reference.pinned(&record).map(Some).ok_or_else(|| Error::Pull(container.image.clone())),
+    }
 }
 
 /// The reference by digest, or `None` if the reference stays as it is.

@@ -9,7 +9,7 @@ use proa_fleet_model::service::container::{
     Confidential, Instance, Mount, MountSource, STATUS_STARTING, STATUS_WAITING, SecretBytes, ShippedFile,
 };
 use proa_fleet_model::service::{container_unit, volumes::image};
-use proa_volume_executor::{Claim, prepare, trash};
+use proa_volume_executor::{Claim, binds, prepare, trash};
 use proa_volume_model::{seed::subtree, source};
 
 use crate::replica::{self, Replica, set_status};
@@ -77,12 +77,16 @@ fn attempt(
 ) -> Result<(Vec<String>, Vec<Claim>), Error> {
     let (stack, mounts) = (replica.instance.stack.as_str(), &replica.instance.container.mounts);
     let (directory, mut options, mut claims) = (replica::directory(&replica.unit), Vec::new(), Vec::new());
+    binds::release(replica.unit.as_str())?;
     prepare::disks(mounts.iter().filter_map(path_on_disk).collect())?;
     for (index, mount) in mounts.iter().chain(implicit).enumerate() {
         let copy = PathBuf::from(format!("mount-{index}"));
         let source = match &mount.source {
             MountSource::Volume { name, create } => {
                 let image_path = (index >= mounts.len()).then_some(mount.target.as_str());
+                if replica.instance.confined && create.is_some() {
+                    prepare::check_owner(stack, name)?;
+                }
                 claims.push(prepare::volume(stack, name, create.as_deref(), image_path)?);
                 warn_of_missing_subpath(name, &mount.options);
                 name.into()
@@ -125,12 +129,12 @@ fn attempt(
         if let Some(file) = mount.data_file() {
             let kept = mount.options.iter().filter(|it| !it.starts_with("subpath=")).cloned().collect();
             options.push(mount_option(
-                &source.join(file).to_string_lossy(),
+                &protect(replica, source.join(file), mount)?,
                 &Mount { options: kept, ..mount.clone() },
             ));
             continue;
         }
-        let option = mount_option(&source.to_string_lossy(), mount);
+        let option = mount_option(&protect(replica, source.clone(), mount)?, mount);
         if mount.options.iter().any(|option| option == "nocopy") && !option.contains("nocopy") {
             eprintln!("warning: nocopy has no effect on {}, which has a subpath or a colon", mount.target);
         }
@@ -143,6 +147,15 @@ fn attempt(
         options.push(option);
     }
     Ok((options, claims))
+}
+
+/// The source for podman. A path in a stack's directory may lie in another container's mount.
+fn protect(replica: &Replica, source: PathBuf, mount: &Mount) -> Result<String, Error> {
+    let propagates = mount.options.iter().any(|it| it.ends_with("shared") || it.ends_with("slave"));
+    let below =
+        source.strip_prefix(source::STACKS_DIRECTORY).ok().filter(|it| it.iter().count() > 1 && !propagates);
+    let bound = below.map(|it| binds::create(replica.unit.as_str(), source::STACKS_DIRECTORY.as_ref(), it));
+    Ok(bound.transpose()?.unwrap_or(source).display().to_string())
 }
 
 /// podman's error names neither the volume nor the path. This is only a warning, because a volume on

@@ -89,12 +89,15 @@ fn prepare(replica: &Replica) -> Result<(Command, Lifecycle, Vec<Claim>), Error>
     }
     let hostname = files::read_trimmed("/proc/sys/kernel/hostname")?;
     let placeholders = Placeholders::new(unit, instance, &files::read_trimmed("/etc/machine-id")?, &hostname);
-    let environment = variables::environment(&confidential.environment, &placeholders)?;
+    let mut environment = variables::environment(&confidential.environment, &placeholders)?;
     let directory = replica::directory(unit);
     files::create_private_directory(&directory)?;
     files::write(&directory.join(ENVIRONMENT_FILE), &environment.file)?;
     files::write(&directory.join(LABEL_FILE), &variables::label_file(unit, instance, &confidential.labels)?)?;
     let (mut extra_options, claims) = mounts::prepare(replica, &confidential, &image.volumes())?;
+    // In podman's own environment, a variable such as LD_PRELOAD would act on the machine.
+    let as_arguments = environment.inherited.extract_if(.., |_, _| instance.confined);
+    extra_options.extend(as_arguments.map(|(name, value)| format!("--env={name}={value}")));
     extra_options.extend(environment.inherited.keys().map(|name| format!("--env={name}")));
     let readiness =
         confidential.readiness.as_ref().and_then(|check| readiness::Check::new(check, &image.config));

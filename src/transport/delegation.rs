@@ -4,12 +4,12 @@
 //! machine.
 
 use http::{HeaderValue, Request};
-use proa_base::percent;
+use proa_base::{percent, projects::Projects};
 use proa_key::Role;
 
 use crate::tls::Guest;
 
-/// The header, with the role and the percent-encoded name. It is accepted only from machines, so it can only
+/// The header, with the role, the percent-encoded name and any projects. It is accepted only from machines, so it can only
 /// reduce a caller's permissions.
 pub const HEADER: &str = "proa-on-behalf-of";
 
@@ -20,6 +20,8 @@ pub struct Principal {
     pub role: Role,
     /// The name; empty at a local socket and without authentication.
     pub name: String,
+    /// The projects, exactly if the role is limited to some.
+    pub projects: Option<Projects>,
 }
 
 impl Principal {
@@ -27,15 +29,24 @@ impl Principal {
     pub fn of<B>(request: &Request<B>) -> Option<Self> {
         let role = *request.extensions().get::<Role>()?;
         let Some(header) = request.headers().get(HEADER).filter(|_| role == Role::Machine) else {
-            let name = request.extensions().get::<Guest>().and_then(|guest| guest.name.clone());
-            return Some(Self { role, name: name.unwrap_or_default() });
+            let guest = request.extensions().get::<Guest>();
+            let name = guest.and_then(|guest| guest.name.clone());
+            return Self::new(role, name.unwrap_or_default(), guest.and_then(|guest| guest.projects.clone()));
         };
-        let (role, name) = header.to_str().ok()?.split_once(':')?;
-        Some(Self { role: Role::of_certificate(role)?, name: percent::decode(name).ok()? })
+        let mut parts = header.to_str().ok()?.splitn(3, ':');
+        let (role, name) = (Role::of_certificate(parts.next()?)?, percent::decode(parts.next()?).ok()?);
+        Self::new(role, name, parts.next().map(str::parse).transpose().ok()?)
+    }
+
+    fn new(role: Role, name: String, projects: Option<Projects>) -> Option<Self> {
+        (role.has_projects() == projects.is_some()).then_some(Self { role, name, projects })
     }
 
     /// The value of [`HEADER`].
     pub fn header(&self) -> HeaderValue {
-        format!("{}:{}", self.role, percent::component(&self.name)).try_into().expect("it is printable ASCII")
+        let projects = self.projects.as_ref().map(|it| format!(":{it}")).unwrap_or_default();
+        format!("{}:{}{projects}", self.role, percent::component(&self.name))
+            .try_into()
+            .expect("it is printable ASCII")
     }
 }

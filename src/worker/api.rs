@@ -6,13 +6,15 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use proa_backup_agent::{requests, snapshots};
 use proa_backup_model::routes;
-use proa_image_agent::{self as images, job, transfer as blobs};
+use proa_image_agent::{self as images, access, job, transfer as blobs};
 use proa_machine_api::{Code, Error, Result, route, status::Trigger};
 use proa_machine_client::wire::{self, Body};
 use proa_machine_host::{Host, dispatch, serve};
 use proa_transport::delegation::Principal;
 use proa_volume_executor::{markers, transfer, trash};
 use proa_volume_operations_agent::{self as volumes, execute};
+
+use crate::limit::Limit;
 
 pub async fn respond(host: Arc<Host>, request: Request<Incoming>) -> Response<Body> {
     // A separate task, so that a restart of proad does not interrupt a change halfway.
@@ -29,26 +31,45 @@ async fn handle(host: &Arc<Host>, request: Request<Incoming>) -> Result<Response
         route::find(tables.into_iter().flatten().copied(), method, path).ok_or(unknown.clone())?;
     let object = proa_base::percent::decode(rest)?;
     let user = Principal::of(&request).ok_or_else(|| Error::new(Code::Denied, "permission denied"))?;
+    let (query, limit) = (request.uri().query().map(str::to_owned), Limit::of(host, &user, route).await?);
     dispatch! { route, request,
-        EXPORT_VOLUME(()) => Response::new(volumes::export(object).await?),
+        EXPORT_VOLUME(()) => Response::new(volumes::export(limit.volume(object)?).await?),
         IMPORT_VOLUME(request) => volumes::import_archive(&object, request.into_body()).await?,
-        READ_MARKERS(()) => execute(move || markers::below(&object)).await?,
+        READ_MARKERS(()) => {
+            let source = limit.shown_volume(object)?;
+            execute(move || markers::below(&source)).await?
+        },
         WRITE_MARKERS(all) => execute(|| markers::import(all)).await?,
-        DISK(()) => volumes::agent::scan().await?,
+        DISK(()) => limit.disk(volumes::agent::scan().await?),
         OFFER_VOLUME(since) => execute(move || transfer::offer(&object, since)).await?,
-        VOLUME_MESSAGE(message) => volumes::receive_message(object.parse()?, message).await?,
-        UPLOAD_VOLUME(request) => volumes::upload(&object, request.into_body()).await?,
-        TRASH(()) => execute(trash::list).await?.into_iter().map(|entry| entry.public()).collect(),
-        PURGE_TRASH(()) => execute(move || trash::purge(&object)).await?,
+        VOLUME_MESSAGE(message) => volumes::receive_message(limit.operation(&object)?, limit.message(message)).await?,
+        UPLOAD_VOLUME(request) => {
+            limit.operation(&object)?;
+            volumes::upload(&object, request.into_body()).await?
+        },
+        TRASH(()) => limit.trash(execute(trash::list).await?).into_iter().map(|entry| entry.public()).collect(),
+        PURGE_TRASH(()) => {
+            limit.trash_entry(&object, execute(trash::list).await?)?;
+            execute(move || trash::purge(&object)).await?
+        },
 
-        REUSE_BUILD(()) => images::reuse(host, &object.parse()?).await?,
+        REUSE_BUILD(()) => images::reuse(host, &access::source_of(&user, query.as_deref(), object.parse()?)?).await?,
         BUILD(request) => job::start(host, &user, &object, request).await?,
         LOAD_IMAGE(request) => job::start(host, &user, &object, request).await?,
         REMOVE_IMAGE(()) => images::remove_name(host, &object).await?,
-        NOTE_BUILD(note) => images::note_build(host, &object.parse()?, note).await?,
+        NOTE_BUILD(note) => {
+            access::check_note(host, &user, &object.parse()?, &note.0).await?;
+            images::note_build(host, &object.parse()?, note).await?
+        },
         CHECK_LOGIN(login) => images::registry::accepts(login).await?,
-        RESOLVE_TAG(tag) => images::registry::resolve(tag).await?,
-        COMPARE_TAG(()) => images::registry::compare(host, &object.parse()?).await?,
+        RESOLVE_TAG(tag) => {
+            access::check_project(&user, &tag.project)?;
+            images::registry::resolve(tag).await?
+        },
+        COMPARE_TAG(()) => {
+            access::check_service(host, &user, &object.parse()?).await?;
+            images::registry::compare(host, &object.parse()?).await?
+        },
         BUILDER(()) => job::check_space()?,
         FETCH_IMAGE(()) => blobs::fetch_to_run(host, &object.parse()?).await?,
         KEEP_IMAGE(()) => images::keep(host, &object.parse()?).await?,
@@ -58,7 +79,7 @@ async fn handle(host: &Arc<Host>, request: Request<Incoming>) -> Result<Response
 
         CREATE_BACKUP(()) => snapshots::create(host, Trigger::Request).await?,
         READ_BACKUP(()) => serve::file(&snapshots::find(host, &object)?).await?,
-        BACKUP_TARGET(request) => requests::respond(Arc::clone(host), request).await?,
+        BACKUP_TARGET(request) => requests::respond(Arc::clone(host), request, user.projects.clone()).await?,
     }
     Err(unknown)
 }

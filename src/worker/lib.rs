@@ -9,6 +9,7 @@
 
 mod api;
 mod auto_update;
+mod limit;
 
 use std::sync::Arc;
 

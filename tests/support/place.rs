@@ -74,7 +74,7 @@ impl Place {
         let keys: Keys = fs::read_to_string(self.path(key)).unwrap().parse().unwrap();
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let (made_unix_s, until_unix_s) = (now_s - 2 * 86_400, now_s - 86_400);
-        let (name, role, random) = (name.to_owned(), Role::Operator, [1; 8]);
+        let (name, role, random) = (name.to_owned(), Role::Operator, [1; 24]);
         let person = Person { name, role, made_unix_s, until_unix_s, random };
         let file = self.path(&format!("{}.yesterday.{key}", person.name));
         fs::write(&file, Authority::new(&keys.own).person(&person).pem).unwrap();

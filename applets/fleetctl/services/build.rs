@@ -218,10 +218,15 @@ pub async fn resolve(remote: &Remote, loaded: &mut Loaded, wishes: &Wishes) -> R
             .find(|(name, input)| !pending().any(|(other, base)| other != *name && is_base_of(base, input)));
         let (name, input) =
             next.ok_or_else(|| message("the project's images are based on each other in a cycle"))?;
-        let reference =
-            build(remote, (name, &project), (input, &secret_files), (&references, &listed), wishes)
-                .await
-                .map_err(|error| message(format!("cannot build {name}: {error}")))?;
+        let reference = build(
+            remote,
+            (&loaded.stack.name, name, &project),
+            (input, &secret_files),
+            (&references, &listed),
+            wishes,
+        )
+        .await
+        .map_err(|error| message(format!("cannot build {name}: {error}")))?;
         references.insert(canonical_name(&input.build.name), reference.clone());
         built.insert(name.clone(), reference);
     }
@@ -281,7 +286,7 @@ pub async fn list_images(remote: &Remote, loaded: &Loaded, is_optional: bool) ->
 /// The reference of a service's image. The cluster remembers which image an input has produced.
 async fn build(
     remote: &Remote,
-    (name, project): (&Name, &Option<Name>),
+    (stack, name, project): (&Name, &Name, &Option<Name>),
     (input, secret_files): (&Input<'_>, &[std::fs::Metadata]),
     (references, listed): (&BTreeMap<String, String>, &[Listed]),
     wishes: &Wishes,
@@ -310,7 +315,7 @@ async fn build(
         ]);
         Digest::of(settings.to_string().as_bytes())
     };
-    let (last, plain) = (builds::last(listed, name), digest(&job, &input.build.options));
+    let (last, plain) = (builds::last(listed, (stack, name)), digest(&job, &input.build.options));
     if let Some(id) = reuse::last_build(name, last, &plain, wishes)? {
         return Ok(images::reference(repository, &id));
     }
@@ -327,7 +332,7 @@ async fn build(
     job.options.extend(flags.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
     job.project.clone_from(project);
     let known: Option<Digest> =
-        remote.json(Method::POST, &format!("/v1/images/sources/{source}"), None).await?;
+        remote.json(Method::POST, &format!("/v1/images/sources/{source}?project={stack}"), None).await?;
     let id = match known.filter(|_| !is_forced) {
         Some(id) => id,
         None if wishes.dry_run => {
@@ -335,8 +340,10 @@ async fn build(
             source
         }
         None => {
-            let (path, input) =
-                (format!("builds/{repository}/{source}"), GzEncoder::new(archive, Compression::fast()));
+            let (path, input) = (
+                format!("builds/{repository}/{source}?project={stack}"),
+                GzEncoder::new(archive, Compression::fast()),
+            );
             let id = image::send(remote, &path, &Job::Build(job), input, &format!("{name} | "))
                 .await?
                 .pop()

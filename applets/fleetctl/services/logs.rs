@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proa_backup_model::time::{parse_absolute, parse_duration_s};
@@ -289,7 +290,7 @@ impl Reader<'_> {
                 let names = Vec::from_iter(group.iter().map(|it| it.name.as_str())).join(",");
                 let path = format!("/fleet/v1/machines/{machine}/journal?services={names}&{query}");
                 let body = match self.remote.download(&path).await {
-                    Err(remote::Error::Refused { status: http::StatusCode::GONE, .. }) => continue,
+                    Err(remote::Error::Refused { status: StatusCode::GONE, .. }) => continue,
                     response => response?.into_body(),
                 };
                 let collect = |entry| {
@@ -386,10 +387,17 @@ impl Reader<'_> {
                 }
             };
             let _ = tokio::time::timeout(POLL_INTERVAL, receive).await;
-            if let Ok(current) = self.services().await {
-                observe(&current);
-                services = current;
+            match self.services().await {
+                Ok(current) => services = current,
+                Err(
+                    error @ Error::Remote(remote::Error::Refused {
+                        status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+                        ..
+                    }),
+                ) => return Err(error),
+                Err(_) => continue,
             }
+            observe(&services);
         }
     }
 }

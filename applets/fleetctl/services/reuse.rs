@@ -36,7 +36,7 @@ pub async fn decide_optional(
         let current = deployed.iter().find(|it| it.name == *service).and_then(|it| it.image.as_deref());
         let is_pulled = current.is_some_and(|it| canonical_name(it) == name);
         // A build that was deployed, and then replaced by the registry's image, does not come back.
-        let last = builds::last(&listed, service).filter(|(image, note)| {
+        let last = builds::last(&listed, (project, service)).filter(|(image, note)| {
             note.name == build.name && !(is_pulled && image.services.contains(service))
         });
         let prefers_registry = (wishes.pull && policy != PullPolicy::Never) || policy == PullPolicy::Always;

@@ -12,11 +12,12 @@ use proa_fleet_model::service::{
     name::Name,
     status::SecretStatus,
     submit::{MAX_SECRET_BYTES, Report},
+    tenancy::secrets::{describe, project_of, qualify},
 };
 
-use super::{Error, Remote, change, lists, message, progress, request};
+use super::{Error, Remote, Selection, change, lists, message, progress, request};
 
-/// Manage the cluster's encrypted secrets.
+/// Manage the encrypted secrets of the cluster, or of the project that -p names.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "secret")]
 pub struct Secret {
@@ -69,22 +70,33 @@ struct Remove {
 }
 
 /// Runs `fleetctl secret`.
-pub async fn run(remote: &Remote, args: &Secret) -> Result<u8, Error> {
+pub async fn run(remote: &Remote, selection: &Selection, args: &Secret) -> Result<u8, Error> {
+    // The working directory never selects a project here.
+    let project = selection.project.as_deref();
+    if let Some(invalid) = project.filter(|it| !proa_base::projects::is_name(it)) {
+        return Err(message(format!(
+            "invalid project {invalid:?}: expected lowercase letters, digits, '-' and '_'"
+        )));
+    }
+    let stored = |name: &Name| project.map_or(Ok(name.clone()), |it| qualify(name, it).map_err(message));
+    let scope = project.map(|it| format!(" in the project {it}")).unwrap_or_default();
     match &args.command {
         Command::Set(Set { no_block, name, file }) => {
-            let report = set(remote, name, read_value(file.as_deref(), "Value: ")?).await?;
-            println!("Stored secret {name}");
+            let report = set(remote, &stored(name)?, read_value(file.as_deref(), "Value: ")?).await?;
+            println!("Stored secret {name}{scope}");
             if !no_block && !report.changes.is_empty() {
                 return progress::wait(remote, None, &report, None).await;
             }
         }
         &Command::List(List { no_legend, json }) => {
-            let secrets: Vec<SecretStatus> = request(remote, Method::GET, "secrets", None).await?;
+            let mut secrets: Vec<SecretStatus> = request(remote, Method::GET, "secrets", None).await?;
+            secrets.retain(|it| project.zip(project_of(&it.name)).is_none_or(|(wanted, own)| wanted == own));
             lists::print(lists::Format { json, no_legend }, ["SECRET", "UPDATED", "USERS"], &secrets, |it| {
-                [it.name.to_string(), it.updated.clone(), it.users.join(",")]
+                [describe(&it.name), it.updated.clone(), it.users.join(",")]
             });
         }
         Command::Remove(Remove { name }) => {
+            let (shown, name) = (name, stored(name)?);
             let owners = [
                 (proa_admin_model::alerts::SECRET, "alert"),
                 (proa_fleet_model::service::backup::TARGET_SECRET, "backup target"),
@@ -95,7 +107,7 @@ pub async fn run(remote: &Remote, args: &Secret) -> Result<u8, Error> {
                 )));
             }
             change(remote, Method::DELETE, &format!("secrets/{name}"), None).await?;
-            println!("Removed secret {name}");
+            println!("Removed secret {shown}{scope}");
         }
     }
     Ok(0)

@@ -3,6 +3,8 @@
 use std::io;
 
 use proa_base::text::printable;
+use proa_fleet_model::images::{self, Digest};
+use proa_fleet_model::service::spec::Workload;
 use proa_fleet_model::service::submit::{Options, Submission};
 use proa_fleet_model::service::{from_unit, name::Name, spec::Stack};
 
@@ -11,7 +13,7 @@ use super::{
     Error, Loaded, Remote, Selection, build, cluster_name, is_unit_file, load_project, message, origin,
     print_report, progress, submit, units,
 };
-use crate::fleetctl::exec;
+use crate::fleetctl::{exec, remote};
 
 /// Whether an argument of `up` is a service. A directory of that name counts only if it has a Compose file.
 fn is_service_word(word: &str) -> bool {
@@ -72,6 +74,28 @@ pub async fn run(remote: &Remote, outer: &Selection, args: &Up) -> Result<u8, Ve
     deploy(remote, load(outer, args)?, args).await.map_err(|error| vec![error])
 }
 
+/// Gets a deployer's refusal before the builds instead of after them. Other errors are left to the real submission.
+async fn check_permission(remote: &Remote, loaded: &Loaded) -> Result<(), Error> {
+    let mut stack = loaded.stack.clone();
+    for (_, definition) in stack.services.iter_mut().filter(|it| loaded.builds.contains_key(it.0)) {
+        if let Workload::Container(container) = &mut definition.spec.workload {
+            container.image = images::reference("unbuilt", &Digest::of(b""));
+        }
+    }
+    let options = Options {
+        dry_run: true,
+        remove_orphans: true,
+        inactive: loaded.inactive.clone(),
+        ..Options::default()
+    };
+    match submit(remote, &Submission { stack, options }).await {
+        Err(error @ Error::Remote(remote::Error::Refused { status: http::StatusCode::FORBIDDEN, .. })) => {
+            Err(error)
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 async fn deploy(remote: &Remote, mut loaded: Loaded, args: &Up) -> Result<u8, Error> {
     let Up { dry_run, pull, force_recreate, remove_orphans, new_volumes, no_deps, .. } = *args;
     for (service, count) in &args.scale {
@@ -96,10 +120,22 @@ async fn deploy(remote: &Remote, mut loaded: Loaded, args: &Up) -> Result<u8, Er
     let stack = &loaded.stack;
     origin::check(remote, &stack.name, dry_run || args.yes, |it| origin.as_ref()?.concern(stack, it)).await?;
     eprintln!("Project {} on cluster {}", stack.name, printable(&cluster_name(remote)));
+    if !loaded.builds.is_empty() && !dry_run {
+        check_permission(remote, &loaded).await?;
+    }
     build::resolve(remote, &mut loaded, &wishes).await?;
     let Loaded { stack, inactive, .. } = loaded;
-    let options =
-        Options { dry_run, pull, force_recreate, remove_orphans, new_volumes, no_deps, inactive, origin };
+    let options = Options {
+        dry_run,
+        pull,
+        force_recreate,
+        remove_orphans,
+        new_volumes,
+        no_deps,
+        inactive,
+        origin,
+        confined: false,
+    };
     let submission = Submission { stack, options };
     let report = submit(remote, &submission).await?;
     print_report(&report);

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use proa_machine_api::context::{Context, Contexts};
 use proa_machine_api::{About, Result};
 use proa_machine_client::{Cluster, now_unix_ms, say, wire::Temporary};
+use proa_transport::tls::{CREDENTIAL, CREDENTIAL_PATH};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::identity;
@@ -53,15 +54,27 @@ pub fn load() -> Result<Contexts> {
     read(FILE)
 }
 
-/// The context with this name, or else the one in `PROA_CONTEXT`, or else the current one.
+/// The context with this name, or else the one in `PROA_CONTEXT` or `PROA_CREDENTIAL`, or else the current one.
 ///
 /// # Errors
 /// It does not exist.
 pub fn select(name: Option<&str>) -> Result<Option<(String, Context)>> {
+    let name = name.map(str::to_owned).or_else(|| variable("PROA_CONTEXT"));
+    if name.is_none() && std::env::var_os(CREDENTIAL).is_some() {
+        // CI systems pass a secret that is not set as an empty text.
+        variable(CREDENTIAL)
+            .ok_or_else(|| format!("{CREDENTIAL} is empty; set that secret for this job's environment"))?;
+        identity::read(CREDENTIAL_PATH.as_ref())
+            .map_err(|it| it.hint("expected the whole line from proactl identity issue --ci"))?;
+        let (endpoints, identity) =
+            (identity::endpoints(CREDENTIAL_PATH.as_ref())?, Some(CREDENTIAL_PATH.to_owned()));
+        endpoints.first().ok_or_else(|| {
+            format!("{CREDENTIAL_PATH} names no endpoints; use the output of proactl identity issue --ci")
+        })?;
+        return Ok(Some((CREDENTIAL_PATH.to_owned(), Context { endpoints, identity, ..Context::default() })));
+    }
     let mut all = load()?;
-    let Some(name) = name.map(str::to_owned).or_else(|| variable("PROA_CONTEXT")).or(all.current) else {
-        return Ok(None);
-    };
+    let Some(name) = name.or(all.current) else { return Ok(None) };
     let context = all
         .contexts
         .remove(&name)

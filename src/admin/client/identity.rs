@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 
 use proa_base::{file::replace_secret, random::random, text::decode_any};
 use proa_key::{Authority, ClusterKey, Keys, Person, Role};
-use proa_machine_api::{About, Result, age, context::EXPIRY_WARNING_S};
+use proa_machine_api::{About, Error, Result, age, context::EXPIRY_WARNING_S, context::parse_endpoint};
 use proa_machine_client::now_unix_ms;
 use proa_transport::tls::x509::Certificate;
-use proa_transport::tls::{ClientTls, Pass, certificates, common_name, read_keys};
+use proa_transport::tls::{
+    CREDENTIAL_PATH, ClientTls, ENDPOINTS, Pass, TlsError, certificates, common_name, read_identity,
+    read_keys,
+};
 
 use crate::contexts::variable;
 
@@ -26,11 +29,12 @@ pub fn warn_of_expiry(program: &str, path: &Path) {
     if let Some(left_s @ 1..EXPIRY_WARNING_S) =
         expiry(path).map(|expiry| expiry.saturating_sub(now_unix_ms() / 1000))
     {
-        eprintln!(
-            "{program}: warning: the identity {} expires in {}; create a new one with `proa-key issue`",
-            path.display(),
-            age(left_s)
-        );
+        let remedy = if path == CREDENTIAL_PATH {
+            "ask an operator for a new one"
+        } else {
+            "run `proactl identity renew`"
+        };
+        eprintln!("{program}: warning: the identity {} expires in {}; {remedy}", path.display(), age(left_s));
     }
 }
 
@@ -39,8 +43,41 @@ pub fn warn_of_expiry(program: &str, path: &Path) {
 /// # Errors
 /// It is not a valid identity.
 pub fn read(path: &Path) -> Result<String> {
-    ClientTls::new(Pass::Person(path.to_owned()).into())?;
-    Ok(decode_any(&std::fs::read(path)?).trim_end().to_owned() + "\n")
+    let text = decode_any(&read_identity(path)?);
+    let has_only_key = text.contains("PRIVATE KEY") && !blocks(&text).any(|it| is_certificate(&it));
+    ClientTls::new(Pass::Person(path.to_owned()).into()).map_err(|error| match error {
+        TlsError::Pair { .. } => {
+            format!("the certificate in {} was issued for another request", path.display()).into()
+        }
+        _ if has_only_key => Error::from(error).hint("append the operator's reply to it"),
+        _ => Error::from(error),
+    })?;
+    Ok(text.trim_end().to_owned() + "\n")
+}
+
+/// The endpoints that an identity file names.
+///
+/// # Errors
+/// It cannot be read, or one of them is invalid.
+pub fn endpoints(path: &Path) -> Result<Vec<String>> {
+    let text = decode_any(&read_identity(path)?);
+    let list =
+        text.lines().filter_map(|it| it.trim_start_matches('\u{feff}').strip_prefix(ENDPOINTS)).next_back();
+    Ok(list
+        .into_iter()
+        .flat_map(|it| it.split(','))
+        .map(parse_endpoint)
+        .collect::<std::result::Result<_, _>>()?)
+}
+
+/// The first line of an identity file.
+pub(crate) fn endpoints_line(endpoints: &[String]) -> String {
+    format!("{ENDPOINTS}{}\n", endpoints.join(","))
+}
+
+/// The name in an identity file.
+pub(crate) fn name(path: &Path) -> Option<String> {
+    common_name(certificates(path).ok()?.first()?)
 }
 
 /// A new operator's identity for the current Unix user.
@@ -67,6 +104,12 @@ fn issue_to(key: &ClusterKey, name: String, until_unix_s: u64) -> Result<String>
 /// The file that keeps an identity from before a rotation.
 pub(crate) fn previous(path: &Path) -> PathBuf {
     format!("{}.previous", path.display()).into()
+}
+
+/// Whether another key than this one has signed an identity.
+pub(crate) fn is_older(path: &Path, key: &ClusterKey) -> bool {
+    certificates(path)
+        .is_ok_and(|chain| chain.get(1).is_some_and(|it| **it != Authority::new(key).certificate()))
 }
 
 /// Replaces an identity with one from the new key that trusts machines with either key.
@@ -96,7 +139,7 @@ fn is_certificate(block: &str) -> bool {
     block.starts_with("-----BEGIN CERTIFICATE")
 }
 
-fn write(path: &Path, text: &str) -> Result {
+pub(crate) fn write(path: &Path, text: &str) -> Result {
     replace_secret(&std::path::absolute(path)?, text.as_bytes())
         .about(format!("cannot write {}", path.display()))
 }

@@ -12,6 +12,7 @@ pub mod config;
 pub mod contexts;
 pub mod dashboard;
 pub mod diagnosis;
+pub mod identities;
 pub mod identity;
 mod image_format;
 pub mod init;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use proa_admin_model::identities::Keep;
 use proa_admin_model::keys::{Request, Step};
 use proa_admin_model::{rotation, routes};
 use proa_backup_client::snapshots;
@@ -9,7 +10,7 @@ use proa_key::ClusterKey;
 use proa_machine_api::status::{reachable, unreachable};
 use proa_machine_api::{Code, Result, context::Context, inventory::Machine};
 use proa_machine_client::{Cluster, Consent, observe, say};
-use proa_transport::tls::{STALE_FOR, read_keys};
+use proa_transport::tls::{CREDENTIAL_PATH, STALE_FOR, read_keys};
 
 use crate::identity::{self, KeyFile};
 
@@ -20,44 +21,83 @@ pub(crate) const RESUME: &str = "run the same command again to resume";
 /// # Errors
 /// The rotation would cost the quorum, or a machine fails meanwhile.
 pub async fn rotate(cluster: &Cluster, path: &Path, consent: Consent) -> Result {
-    let (file, reports) = (KeyFile::open(path)?, observe::all(cluster).await?);
-    rotation::check(&reports)?;
-    if reachable(&reports).all(|(_, status)| status.keys == [file.key.cluster()]) {
+    let Some(rotation) = Rotation::plan(cluster, path, "All existing identities stop working.").await? else {
         say(format!(
             "The cluster already uses only the key in {}. To rotate it, name a file that does not exist.",
             path.display()
         ));
         return cluster.identity().filter(|_| consent != Consent::DryRun).map_or(Ok(()), identity::finish);
-    }
-    if rotation::is_retired(&reports, &file.key.cluster()) {
-        return Err(format!(
-            "{} contains a retired key, whose identities would work again; name a file that does not exist",
-            path.display()
-        )
-        .into());
-    }
-    let machines = observe::alive(&reports);
-    let mut plan = vec![
-        file.plan(),
-        format!("Replace the key on {} machines. All existing identities stop working.", machines.len()),
-    ];
-    plan.extend(
-        cluster
-            .identity()
-            .map(|it| format!("Reissue your identity in {}, and keep the old one next to it.", it.display())),
-    );
-    plan.extend(proa_backup_client::commands::plan_new_key(cluster).await?);
-    plan.extend(unreachable(&reports).map(|it| plan_lockout(it, path)));
-    if unreachable(&reports).next().is_some() && reachable(&reports).any(|(_, it)| it.encryption.is_encrypted)
-    {
-        plan.push("Keep the old key file until then: the encrypted disk of such a machine does not accept the new key.".into());
-    }
-    if consent.approves(&cluster.context, &plan)? {
-        file.save()?;
-        run(cluster, &machines, &file.key).await.map_err(|error| error.hint(RESUME))?;
-        say(format!("Keep {} safe: new machines, new identities and restores need it.", path.display()));
+    };
+    if consent.approves(&cluster.context, &rotation.plan)? {
+        rotation.file.save()?;
+        rotation.run(cluster).await?;
+        // An interrupted `proactl identity offboard` may have kept some for this key.
+        let keep = Keep { key: rotation.file.key.reveal(), certificates: Default::default() };
+        match cluster.any().call(routes::KEEP, "", &keep).await {
+            Err(error) if error.code != Code::UnknownRoute => {
+                return Err(error.hint("check proactl identity list for old identities"));
+            }
+            Ok(()) | Err(_) => {}
+        }
     }
     Ok(())
+}
+
+/// A rotation that can begin or continue.
+pub(crate) struct Rotation<'a> {
+    pub file: KeyFile<'a>,
+    pub plan: Vec<String>,
+    /// The names of the machines that miss it.
+    pub absent: Vec<String>,
+    machines: Vec<Machine>,
+}
+
+impl<'a> Rotation<'a> {
+    /// `None` if the cluster has only the key in `path`. `effect` is the plan's sentence about identities.
+    pub async fn plan(cluster: &Cluster, path: &'a Path, effect: &str) -> Result<Option<Self>> {
+        if cluster.identity().is_some_and(|it| it == CREDENTIAL_PATH) {
+            return Err(format!(
+                "a rotation replaces your identity, and cannot write {CREDENTIAL_PATH}; use a context"
+            )
+            .into());
+        }
+        let (file, reports) = (KeyFile::open(path)?, observe::all(cluster).await?);
+        rotation::check(&reports)?;
+        if reachable(&reports).all(|(_, status)| status.keys == [file.key.cluster()]) {
+            return Ok(None);
+        }
+        if rotation::is_retired(&reports, &file.key.cluster()) {
+            return Err(format!(
+                "{} contains a retired key, whose identities would work again; name a file that does not exist",
+                path.display()
+            )
+            .into());
+        }
+        let machines = observe::alive(&reports);
+        let mut plan = vec![file.plan(), format!("Replace the key on {} machines. {effect}", machines.len())];
+        plan.extend(cluster.identity().map(|it| {
+            format!("Reissue your identity in {}, and keep the old one next to it.", it.display())
+        }));
+        plan.extend(proa_backup_client::commands::plan_new_key(cluster).await?);
+        plan.extend(unreachable(&reports).map(|it| plan_lockout(it, path)));
+        if unreachable(&reports).next().is_some()
+            && reachable(&reports).any(|(_, it)| it.encryption.is_encrypted)
+        {
+            plan.push("Keep the old key file until then: the encrypted disk of such a machine does not accept the new key.".into());
+        }
+        Ok(Some(Self {
+            file,
+            plan,
+            absent: unreachable(&reports).map(|it| it.name.clone()).collect(),
+            machines,
+        }))
+    }
+
+    pub async fn run(&self, cluster: &Cluster) -> Result {
+        run(cluster, &self.machines, &self.file.key).await.map_err(|error| error.hint(RESUME))?;
+        say(format!("Keep {} safe: new machines and restores need it.", self.file.path.display()));
+        Ok(())
+    }
 }
 
 /// The line of a plan about a machine that misses the rotation to the key in `path`.
@@ -139,8 +179,14 @@ pub async fn readmit(
         }
         return Ok(());
     }
-    let old =
-        old.map(Path::to_owned).or(cluster.identity().map(identity::previous)).filter(|old| old.exists());
+    // An identity that the rotation has kept is itself from before it.
+    let own = cluster
+        .identity()
+        .map(|it| (identity::previous(it), identity::is_older(it, &key).then(|| it.to_owned())));
+    let old = old
+        .map(Path::to_owned)
+        .or(own.and_then(|(previous, kept)| kept.or(Some(previous))))
+        .filter(|old| old.exists());
     let old = old.ok_or("the identity from before the rotation is missing; pass --old-identity FILE")?;
     let context = Context {
         endpoints: vec![endpoint.clone()],

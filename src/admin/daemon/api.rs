@@ -12,12 +12,13 @@ use proa_machine_api::{About, Code, Error, Result};
 use proa_machine_client::wire::{self, Body, MODE_HEADER};
 use proa_machine_host::{dispatch, peers::forward, serve, system::machine_id};
 use proa_transport::delegation::{self, Principal};
+use proa_transport::tls::Guest;
 
-use crate::daemon::Daemon;
 use crate::{
-    alerts, checks, config, effective, encryption, exec, feed, inventory, keys, metrics, recovery, retire,
-    status, updates, view, worker,
+    alerts, checks, config, effective, encryption, exec, feed, identities, inventory, keys, metrics,
+    recovery, retire, status, updates, view, worker,
 };
+use crate::{daemon::Daemon, limit::Limit};
 
 pub async fn respond(daemon: Arc<Daemon>, request: Request<Incoming>) -> Response<Body> {
     let result = authorize(daemon, request).await;
@@ -39,7 +40,12 @@ async fn authorize(daemon: Arc<Daemon>, request: Request<Incoming>) -> Result<Re
         audit(&user, operation, path).refused("permission denied");
         return Err(Error::new(
             Code::Denied,
-            format!("permission denied: the {} role does not allow \"{operation}\"", user.role),
+            match user.role {
+                proa_key::Role::ProjectViewer if method != "GET" => {
+                    "permission denied: the viewer role is read-only".to_owned()
+                }
+                role => format!("permission denied: the {role} role does not allow \"{operation}\""),
+            },
         ));
     }
     let (definition, rest) =
@@ -56,7 +62,7 @@ async fn authorize(daemon: Arc<Daemon>, request: Request<Incoming>) -> Result<Re
         return forward(&daemon, &endpoint, &user, request.map(wire::relay)).await;
     }
     // An exec session writes its own entry, once it knows the program.
-    if definition.access != Access::Operator
+    if !definition.access.is_audited()
         || [routes::EXEC.0, routes::VOLUME_MESSAGE.0, routes::SHARE_ALERTS.0].contains(&definition)
     {
         return handle(&daemon, definition, &user, &mut object, request).await;
@@ -83,16 +89,23 @@ async fn handle(
 ) -> Result<Response<Body>> {
     let query = request.uri().query().map(str::to_owned);
     let scope = worker::Scope::of(route, &request);
+    let identity = request.extensions().get::<Guest>().and_then(Guest::record);
     dispatch! { route, request,
         PING(()) => (),
         HELLO(()) => status::hello(daemon).await,
-        STATUS(()) => status::status(daemon).await,
-        CHECKS(()) => checks::run(daemon).await,
+        STATUS(()) => Limit::or_nothing(daemon, user).await.status(status::status(daemon).await),
+        CHECKS(()) => Limit::of(daemon, user).await?.checks(checks::run(daemon).await),
         MACHINES(()) => inventory::list(daemon).await,
-        CLUSTER(()) => view::read(daemon, query).await.about("the store is unavailable")?,
-        AUDIT(()) => crate::audit::list().await?,
-        METRICS(()) => wire::content(proa_metrics::CONTENT_TYPE, metrics::of_machine(daemon).await),
-        DAEMON_METRICS(()) => wire::content(proa_metrics::CONTENT_TYPE, metrics::of_daemon(daemon, object).await?),
+        CLUSTER(()) => {
+            let view = view::read(daemon, query).await.about("the store is unavailable")?;
+            Limit::of(daemon, user).await?.view(view)
+        },
+        AUDIT(()) => {
+            let limit = Limit::of(daemon, user).await?;
+            crate::audit::list(|all| limit.audit(&user.name, all)).await?
+        },
+        METRICS(()) => wire::content(proa_metrics::CONTENT_TYPE, metrics::of_machine(daemon, user).await?),
+        DAEMON_METRICS(()) => wire::content(proa_metrics::CONTENT_TYPE, metrics::of_daemon(daemon, user, object).await?),
         PACKAGE(request) => updates::serve_local(daemon, request).await?,
         LOGS(query) => exec::run(query.command()),
         EXEC(request) => exec::interact(user.clone(), request)?,
@@ -118,6 +131,15 @@ async fn handle(
             *object = format!("{:?}", request.step).to_lowercase();
             keys::change(daemon, request).await?
         },
+        IDENTITIES(()) => identities::list(daemon).await?,
+        ISSUE(order) => {
+            let projects = order.projects.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
+            *object = format!("{} {}{projects}", order.name, order.role);
+            identities::issue(daemon, order, Some(user.name.clone()).filter(|it| !it.is_empty())).await?
+        },
+        RENEW(public_key) => identities::renew(daemon, identity, public_key).await?,
+        REVOKE(()) => identities::revoke(daemon, object).await?,
+        KEEP(request) => identities::keep(daemon, request).await?,
         LOCKED(()) => encryption::relay(daemon, object, &Default::default()).await?,
         UNLOCK(request) => encryption::relay(daemon, object, &request).await?,
         RECOVERY_KEYS(()) => encryption::recovery_keys(daemon, object)?,
@@ -144,8 +166,8 @@ async fn handle(
         SYNC_PACKAGES(()) => updates::sync_now(daemon).await?,
         FLEET(request) => forward(daemon, &daemon.fleet_socket(), user, request.map(wire::relay)).await.about("fleetd")?,
         UPDATES(request) => updates::serve_user(daemon, user, request).await?,
-        IMAGES(()) => proa_image_agent::list(daemon).await?,
-        BACKUP_STATUS(()) => proa_backup_agent::records::overview(daemon).await.about("the store is unavailable")?,
+        IMAGES(()) => proa_image_agent::access::list(daemon, user.projects.as_ref()).await?,
+        BACKUP_STATUS(()) => proa_backup_agent::records::overview(daemon).await.about("the store is unavailable")?.limited(user.projects.as_ref()),
         BACKUP_TARGET(request) => {
             *object = request.describe();
             let request = Request::post(route.path).body(wire::full(serde_json::to_vec(&request)?))?;

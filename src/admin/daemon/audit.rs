@@ -28,9 +28,11 @@ struct Archive {
     entries: VecDeque<AuditEntry>,
 }
 
-/// The newest entries.
-pub async fn list() -> Result<VecDeque<AuditEntry>> {
-    let mut entries = update().await?.entries;
+/// The newest of the entries that `select` keeps.
+pub async fn list(
+    select: impl FnOnce(VecDeque<AuditEntry>) -> VecDeque<AuditEntry>,
+) -> Result<VecDeque<AuditEntry>> {
+    let mut entries = select(update().await?.entries);
     Ok(entries.split_off(entries.len().saturating_sub(MAX_LISTED)))
 }
 

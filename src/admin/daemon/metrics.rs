@@ -6,15 +6,20 @@ use proa_machine_api::{About, Code, Error, Result};
 use proa_machine_host::system::probe;
 use proa_metrics::set;
 use proa_network_client::PROXY_SOCKET;
+use proa_transport::delegation::Principal;
 use proa_transport::web::ask::{Place, ask};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::{checks::conntrack, daemon::Daemon, status::status};
+use crate::{checks::conntrack, daemon::Daemon, limit::Limit, status::status};
 
 const DAEMONS: [&str; 5] = ["fleetd", "locksmithd", "netd", "proad-worker", "update_engine"];
 
-pub async fn of_machine(daemon: &Daemon) -> String {
+pub async fn of_machine(daemon: &Daemon, user: &Principal) -> Result<String> {
+    if user.projects.is_some() {
+        let containers = Limit::of(daemon, user).await?.containers(crate::usage::containers(daemon).await);
+        return Ok(metrics::machine(&containers, ""));
+    }
     let status = status(daemon).await;
     let ratio = |percent: u8| f64::from(percent) / 100.0;
     set("proa_cpu_usage_ratio", "Share of CPU time in use.", ratio(status.usage.cpu_percent));
@@ -38,9 +43,9 @@ pub async fn of_machine(daemon: &Daemon) -> String {
     let containers = crate::usage::containers(daemon).await;
     // The worker's own counters are the machine's too. Those of its process would repeat proad's names.
     let worker = String::from_utf8_lossy(&read_socket("proad-worker").await.unwrap_or_default()).into_owned();
-    proa_metrics::render()
+    Ok(proa_metrics::render()
         + &String::from_iter(worker.split_inclusive('\n').filter(|line| line.contains("proad_")))
-        + &metrics::machine(&containers, &probe(proxy_statistics()).await.unwrap_or_default())
+        + &metrics::machine(&containers, &probe(proxy_statistics()).await.unwrap_or_default()))
 }
 
 async fn proxy_statistics() -> Result<String> {
@@ -50,9 +55,16 @@ async fn proxy_statistics() -> Result<String> {
     Ok(text)
 }
 
-pub async fn of_daemon(daemon: &Daemon, name: &str) -> Result<Vec<u8>> {
+pub async fn of_daemon(daemon: &Daemon, user: &Principal, name: &str) -> Result<Vec<u8>> {
     if name == "cluster" {
-        return Ok(metrics::cluster(&*crate::observer::recent(daemon).await?).into());
+        let (all, limit) = (crate::observer::recent(daemon).await?, Limit::or_nothing(daemon, user).await);
+        return Ok(metrics::cluster(limit.observation(&all).as_ref().unwrap_or(&all)).into());
+    }
+    if user.projects.is_some() {
+        return Err(Error::new(
+            Code::Denied,
+            "permission denied: an identity for some projects reads only /metrics and /metrics/cluster",
+        ));
     }
     if name == "etcd" {
         let config = &daemon.fleet()?.config;

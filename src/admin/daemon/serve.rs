@@ -36,7 +36,7 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     }
     tokio::spawn(serve_api(Arc::clone(&daemon), socket, None));
     if daemon.tls.is_some() {
-        let door = Door::new(daemon.key_file.clone(), Vec::new())?;
+        let door = Door::new(daemon.key_file.clone(), Vec::new())?.with_projects();
         tokio::spawn(serve_network(Arc::clone(&daemon), door));
         if let Ok(client) = daemon.client() {
             tokio::spawn(proa_etcd_client::identities::run(client, daemon.key_file.clone()));

@@ -35,12 +35,14 @@ pub async fn read(daemon: &Daemon, query: Option<String>) -> Result<View> {
         view.store_quotas = serde_json::from_slice(&report.value).unwrap_or_default();
     }
     // The updater has its own store settings, and may have none.
-    let (locks, rollouts, feed) = tokio::join!(
+    let (identities, locks, rollouts, feed) = tokio::join!(
+        probe(crate::identities::list(daemon)),
         probe(add_locks(daemon, &mut view)),
         probe(rollouts(daemon)),
         probe(feed::status(daemon))
     );
     view.feed = feed.ok();
+    view.expiring_identities = identities.map(|it| it.expiring(now_unix_s)).unwrap_or_default();
     if let Err(error) = locks.and(rollouts.map(|rollouts| view.rollouts = rollouts)) {
         tracing::debug!("cannot read the state of OS updates: {error}");
     }

@@ -9,14 +9,15 @@ use proa_machine_api::status::Checks;
 
 use crate::config::{Apply, Change, Entry, Plan};
 use crate::data_disk::DataMount;
+use crate::identities::{Inventory, Keep, Order};
 use crate::logs::{AuditEntry, Query};
 use crate::{alerts, keys, recovery};
 
 proa_machine_api::routes! {
-    CHECKS         "GET"    "/v1/checks"          Viewer   "run checks"             ()                      => Json<Checks>,
-    AUDIT          "GET"    "/v1/audit"           Viewer   "read audit log"         ()                      => Json<VecDeque<AuditEntry>>,
-    METRICS        "GET"    "/metrics"            Viewer   "read metrics"           ()                      => Stream,
-    DAEMON_METRICS "GET"    "/metrics/"           Viewer   "read metrics"           ()                      => Stream,
+    CHECKS         "GET"    "/v1/checks"          Project  "run checks"             ()                      => Json<Checks>,
+    AUDIT          "GET"    "/v1/audit"           Project  "read audit log"         ()                      => Json<VecDeque<AuditEntry>>,
+    METRICS        "GET"    "/metrics"            Project  "read metrics"           ()                      => Stream,
+    DAEMON_METRICS "GET"    "/metrics/"           Project  "read metrics"           ()                      => Stream,
     PACKAGE        "GET"    "/packages/"          Viewer   "download package"       Stream                  => Stream,
     LOGS           "POST"   "/v1/logs"            Operator "read logs"              Json<Query>             => Stream,
     EXEC           "POST"   "/v1/exec"            Operator "exec"                   Stream                  => Stream,
@@ -43,6 +44,11 @@ proa_machine_api::routes! {
     PROBE_FEED     "POST"   "/v1/feed/probe"      Operator "probe update feed"      Json<String>            => Json<Probe>,
     FOLLOW_FEED    "POST"   "/v1/feed"            Operator "follow update feed"     Json<Follow>            => Json<()>,
     SYNC_PACKAGES  "POST"   "/v1/packages/sync"   Operator "replicate packages"     ()                      => Json<()>,
+    IDENTITIES     "GET"    "/v1/identities"      Viewer   "list identities"        ()                      => Json<Inventory>,
+    ISSUE          "POST"   "/v1/identities"      Operator "issue identity"         Json<Order>             => Json<String>,
+    REVOKE         "DELETE" "/v1/identities/"     Operator "revoke identity"        ()                      => Json<()>,
+    RENEW          "POST"   "/v1/identity"        Holder   "renew identity"         Json<String>            => Json<String>,
+    KEEP           "POST"   "/v1/key/identities"  Operator "keep identities"        Json<Keep>              => Json<()>,
 }
 
 /// All routes of the machine API.
@@ -66,7 +72,9 @@ mod tests {
     fn no_route_hides_another_and_viewers_only_read() {
         for route in super::all() {
             assert_eq!(find(super::all(), route.method, route.path), Some((route, "")));
-            assert!(route.method == "GET" || !route.access.allows(Role::Viewer, route.method), "{route:?}");
+            let changes = route.method != "GET" && route != super::RENEW.0;
+            let reads = |role| route.access.allows(role, route.method);
+            assert!(!(changes && (reads(Role::Viewer) || reads(Role::ProjectViewer))), "{route:?}");
             assert!(!route.access.allows(Role::App, "GET") && !route.access.allows(Role::Program, "GET"));
         }
     }

@@ -17,7 +17,7 @@ use proa_fleet_model::service::container_unit;
 use proa_fleet_model::unit_file::UnitFile;
 use proa_machine_api::{About, Code, Result};
 use proa_machine_host::system::{self, output, systemctl};
-use proa_volume_executor::{files, scratch};
+use proa_volume_executor::{binds, files, scratch};
 use proa_volume_operations_agent::execute;
 
 use super::{Job, now_unix_s, repository::Session};
@@ -47,7 +47,7 @@ pub async fn clean_up() -> Result {
             ip(&format!("netns delete {name}")).await?;
         }
     }
-    execute(|| files::remove(DIRECTORY.as_ref())).await
+    execute(|| binds::release(NAME).and_then(|()| files::remove(DIRECTORY.as_ref()))).await
 }
 
 async fn ip(arguments: &str) -> Result {
@@ -172,7 +172,7 @@ impl Job<'_> {
         index: usize,
         directories: &[PathBuf],
     ) -> Result<(PathBuf, Option<Vec<String>>)> {
-        let restored = |item: usize, rest: &str| scratch::resolve(&directories[item], rest);
+        let restored = |item: usize, rest: &str| scratch::bind(NAME, &directories[item], rest);
         let instance = plan.instance(index, &format!("{NAMESPACES}/{NAME}-{index}"), restored)?;
         let (file, version) = (Path::new(DIRECTORY).join(unit_name(index)), plan.services[index].version);
         let secrets = file.with_extension(OWN_SECRETS_EXTENSION);

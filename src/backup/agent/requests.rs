@@ -6,25 +6,33 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use http::Response;
-use proa_backup_model::api::{self, Origin, Request};
-use proa_backup_model::{CLUSTER, STORE_FILE, plan::Group};
-use proa_machine_api::{About, Error, Result};
+use proa_backup_model::api::{self, Opened, Origin, Request};
+use proa_backup_model::{CLUSTER, NO_TARGET, STORE_FILE, plan::Group, tenancy};
+use proa_base::projects::Projects;
+use proa_machine_api::{About, Code, Error, Result};
 use proa_machine_client::wire::{self, Body};
 use proa_machine_host::Host;
 use proa_volume_executor::job;
 use serde_json::{Value, to_value};
 
-use super::{Cause, Job, maintenance::Depth, repository::Session, scheduler, setup};
+use super::{Cause, Job, maintenance::Depth, records, repository::Session, scheduler, setup};
 use crate::volumes::{self, Extent};
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The work continues if the client disconnects.
-pub async fn respond(host: Arc<Host>, request: Request) -> Result<Response<Body>> {
+pub async fn respond(
+    host: Arc<Host>,
+    mut request: Request,
+    projects: Option<Projects>,
+) -> Result<Response<Body>> {
+    if let Some(projects) = &projects {
+        confine(&host, &mut request, projects).await?;
+    }
     if let Request::Download(origin) = request {
         return download(origin).map(Response::new);
     }
-    let task = tokio::spawn(async move { Box::pin(run(&host, request)).await });
+    let task = tokio::spawn(async move { Box::pin(run(&host, request, projects)).await });
     let chunks = stream::unfold(Some(task), |task| async {
         let mut task = task?;
         let Ok(result) = tokio::time::timeout(KEEPALIVE_INTERVAL, &mut task).await else {
@@ -37,11 +45,29 @@ pub async fn respond(host: Arc<Host>, request: Request) -> Result<Response<Body>
     Ok(Response::new(wire::streamed(chunks)))
 }
 
-async fn run(host: &Host, request: Request) -> Result<Value> {
+/// Checks a deployer's request, and gives it the cluster's own target.
+async fn confine(host: &Host, request: &mut Request, projects: &Projects) -> Result {
+    let (overview, cluster) =
+        (records::overview(host).await?, host.fleet()?.registry.read_cluster().await?.0);
+    let place = request.confine(&overview.records, cluster.catalog(), projects);
+    if let Some(access) = place.map_err(|it| Error::new(Code::Denied, it))? {
+        *access = records::access(host, &overview.settings.ok_or(NO_TARGET)?).await?;
+    }
+    Ok(())
+}
+
+async fn run(host: &Host, request: Request, projects: Option<Projects>) -> Result<Value> {
     Ok(match request {
         Request::Set(setup) => to_value(setup::set(host, setup).await?),
         Request::Remove => to_value(setup::remove(host).await?),
-        Request::Open(other) => to_value(setup::open(host, other).await?),
+        Request::Open(other) => {
+            let Opened { mut access, mut catalog } = setup::open(host, other).await?;
+            if let Some(projects) = &projects {
+                (access, catalog.records) =
+                    (access.without_credentials(), tenancy::visible(catalog.records, projects));
+            }
+            to_value(Opened { access, catalog })
+        }
         Request::Report => to_value(proa_volume_operations_agent::agent::publish().await?),
         Request::Run(names) => to_value(for_groups(host, &names, Work::BackUp).await?),
         Request::Verify(names) => to_value(for_groups(host, &names, Work::Drill).await?),

@@ -34,6 +34,7 @@ pub mod snapshots;
 pub mod successors;
 pub mod suspicion;
 pub mod target;
+pub mod tenancy;
 pub mod time;
 
 #[cfg(test)]

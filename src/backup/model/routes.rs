@@ -10,6 +10,6 @@ use crate::{api::Request, records::Overview};
 proa_machine_api::routes! {
     CREATE_BACKUP "POST" "/v1/backups"       Operator "create backup"      ()            => Json<Backup>,
     READ_BACKUP   "GET"  "/v1/backups/"      Operator "read backup"        ()            => Stream,
-    BACKUP_STATUS "GET"  "/v1/backup-status" Viewer   "read backup status" ()            => Json<Overview>,
-    BACKUP_TARGET "POST" "/v1/backup-target" Operator "use backup target"  Json<Request> => Stream,
+    BACKUP_STATUS "GET"  "/v1/backup-status" Project  "read backup status" ()            => Json<Overview>,
+    BACKUP_TARGET "POST" "/v1/backup-target" Deployer "use backup target"  Json<Request> => Stream,
 }

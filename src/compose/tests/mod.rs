@@ -7,6 +7,7 @@ mod limits;
 mod model;
 mod mutation;
 mod routes;
+mod tenancy;
 mod translation;
 
 use std::collections::{BTreeMap, BTreeSet};

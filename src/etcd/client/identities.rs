@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
+use proa_etcd_api::mvccpb::KeyValue;
 use proa_key::{IdentityRecord, OUT_PREFIX, ShutOut, Sighting};
 use proa_transport::tls::identities::{record_seen, set_revoked};
 use tokio_stream::StreamExt as _;
@@ -29,9 +30,9 @@ pub async fn run(client: Client, key_file: PathBuf) {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
-    let seen = record_seen(|seen| {
+    let seen = record_seen(|seen, sighting| {
         let client = client.clone();
-        async move { record(&client, &seen, Sighting::Seen).await.is_ok() }
+        async move { record(&client, &seen, sighting).await.is_ok() }
     });
     tokio::join!(follow, seen);
 }
@@ -65,12 +66,30 @@ pub async fn revoked(client: &Client) -> Result<(i64, ShutOut), Error> {
     Ok((answer.header.map_or(0, |header| header.revision), list))
 }
 
+/// The keys and values below some prefixes, as of one revision.
+///
+/// # Errors
+/// The store's.
+pub async fn entries(client: &Client, prefixes: &[&str]) -> Result<Vec<KeyValue>, Error> {
+    let reads = prefixes.iter().map(|it| crate::txn::under(*it)).collect();
+    Ok(client.read_together(reads).await?.1.into_iter().flat_map(|it| it.kvs).collect())
+}
+
+/// Revokes the identities of a name that were issued until a time.
+///
+/// # Errors
+/// The store's.
+pub async fn revoke(client: &Client, name: &str, until_unix_s: u64) -> Result<(), Error> {
+    let (key, value) = (format!("{OUT_PREFIX}{name}").into(), until_unix_s.to_string().into());
+    client.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop)
+}
+
 /// Adds an identity to the inventory.
 ///
 /// # Errors
 /// The store's.
 pub async fn record(client: &Client, record: &IdentityRecord, sighting: Sighting) -> Result<(), Error> {
     let put =
-        PutRequest { key: record.key().into(), value: sighting.as_str().into(), ..PutRequest::default() };
+        PutRequest { key: record.key().into(), value: sighting.render().into(), ..PutRequest::default() };
     client.put(put).await.map(drop)
 }

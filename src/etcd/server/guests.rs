@@ -85,6 +85,9 @@ impl Front {
             }
             None | Some(Role::Machine | Role::Operator) => (None, None),
             Some(Role::Viewer) => (Some(Restriction::Fixed(Arc::clone(viewers))), None),
+            Some(Role::Deployer | Role::ProjectViewer) => {
+                unreachable!("the store's door refuses these roles")
+            }
             Some(Role::App) => (app(None, true), Some(Arc::clone(quota))),
             Some(Role::Program) => {
                 let relayed_stack = caller.guest.as_ref().and_then(|guest| guest.stack.clone());

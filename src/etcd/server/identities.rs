@@ -26,7 +26,9 @@ pub fn start(node: &Node, key_file: PathBuf) {
         }
     });
     let node = node.clone();
-    tokio::spawn(identities::record_seen(move |record| record_seen(node.clone(), record)));
+    tokio::spawn(identities::record_seen(move |record, sighting| {
+        record_seen(node.clone(), record, sighting)
+    }));
 }
 
 fn revoked(node: &Node) -> ShutOut {
@@ -35,12 +37,9 @@ fn revoked(node: &Node) -> ShutOut {
     ShutOut::from_entries(entries.iter().map(|kv| (&kv.key[..], &kv.value[..])))
 }
 
-async fn record_seen(node: Node, record: IdentityRecord) -> bool {
-    let put = PutRequest {
-        key: record.key().into(),
-        value: Sighting::Seen.as_str().into(),
-        ..PutRequest::default()
-    };
+async fn record_seen(node: Node, record: IdentityRecord, sighting: Sighting) -> bool {
+    let put =
+        PutRequest { key: record.key().into(), value: sighting.render().into(), ..PutRequest::default() };
     let stored = read(&node, &RangeRequest { key: put.key.clone(), ..RangeRequest::default() });
     stored.iter().any(|kv| kv.value == put.value)
         || node.propose_as_member(Command { op: Some(Op::Put(put)) }).await.is_ok()

@@ -3,6 +3,7 @@
 //! Every answer is read from the store anew, linearizably: whoever changed a
 //! unit sees the change in the next answer, from any machine. Only the later pages of a list come from memory.
 
+mod access;
 mod batch;
 mod deploy;
 mod exec;
@@ -11,6 +12,7 @@ mod lists;
 mod machine;
 mod moves;
 mod reads;
+mod secrets;
 mod services;
 
 use std::{
@@ -104,21 +106,33 @@ impl Api {
         let route = route(request.method(), uri.path(), uri.query())?;
         let user = User::of(&request);
         user.admit(request.method(), uri.path())?;
+        let filter = self.authorize(&user, &route).await;
+        let filter = filter.inspect_err(|it| {
+            if it.code == 403 {
+                user.was_refused(request.method(), uri.path());
+            }
+        })?;
         match route {
-            Route::Units(token) => self.units(token, is_own).await,
-            Route::AllUnits => self.all_units().await,
-            Route::AllStates => self.all_states().await,
+            Route::Units(token) => self.units(token, is_own, &filter).await,
+            Route::AllUnits => self.all_units(&filter).await,
+            Route::AllStates => self.all_states(&filter).await,
             Route::AllMachines => self.all_machines().await,
             Route::Lookup(names, files) => {
-                Ok(json(StatusCode::OK, &lookup::reports(&self.read_units(&names).await?, &names, files)))
+                let mut all = lookup::reports(&self.read_units(&names).await?, &names, files);
+                let hidden = all.iter_mut().zip(&names).filter(|it| !filter.shows_unit(it.1.as_str()));
+                hidden.for_each(|it| *it.0 = lookup::UnitReport::default());
+                Ok(json(StatusCode::OK, &all))
             }
             Route::PatchUnits => self.patch_units(&user, request).await,
+            Route::Unit(name) | Route::State(name) if !filter.shows_unit(&name) => {
+                Err(ApiError::no_such_unit())
+            }
             Route::Unit(name) => self.unit(&name, is_own).await,
             Route::RestartUnit(name) => {
                 user.change("restart unit", name.as_str(), self.restart_unit(&name)).await
             }
             Route::Exec(name) => user.change("exec", name.as_str(), self.exec(&name, request)).await,
-            Route::Service(route) => self.services(&user, route, request).await,
+            Route::Service(route) => self.services((&user, &filter), route, request).await,
             Route::MachineJournal(machine, ..) | Route::MachineUsage(machine)
                 if machine != self.config.machine_id =>
             {
@@ -126,13 +140,15 @@ impl Api {
             }
             Route::MachineJournal(_, services, wanted) => self.journal_of(&services, wanted, &request).await,
             Route::MachineUsage(_) => {
-                Ok(json(StatusCode::OK, &proa_fleet_registry::usage::read(&self.config.units_directory)))
+                let mut all = proa_fleet_registry::usage::read(&self.config.units_directory);
+                all.retain(|it| filter.shows_unit(&it.unit));
+                Ok(json(StatusCode::OK, &all))
             }
             Route::Images => machine::relay_to_proad(request).await,
             Route::Discovery => Ok(json(StatusCode::OK, &discovery::document())),
             Route::PutUnit(name) => self.put_unit(&user, &name, request, is_own).await,
             Route::DeleteUnit(name) => user.change("destroy unit", &name, self.delete_unit(&name)).await,
-            Route::States(query) => self.states(query).await,
+            Route::States(query) => self.states(query, &filter).await,
             Route::State(name) => self.state(&name).await,
             Route::Machines(token) => self.machines(token).await,
             Route::PatchMachines => self.patch_machines(&user, request).await,

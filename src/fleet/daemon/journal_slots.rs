@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use http::Request;
-use proa_key::Role;
 use proa_transport::delegation::Principal;
 
 /// The header that names the viewer for whom a machine forwards a request, percent-encoded.
@@ -24,9 +23,9 @@ pub enum Pool {
     Once,
 }
 
-/// The percent-encoded name of the viewer that a request is for, if it is for one.
+/// The percent-encoded name of the viewer or deployer that a request is for, if it is for one.
 pub fn viewer<B>(request: &Request<B>) -> Option<String> {
-    match Principal::of(request).filter(|user| user.role == Role::Viewer) {
+    match Principal::of(request).filter(|user| !user.role.is_root()) {
         Some(user) => Some(proa_base::percent::component(&user.name)),
         None => request.headers().get(FOR_VIEWER)?.to_str().ok().map(str::to_owned),
     }

@@ -54,4 +54,5 @@ mod units_dir;
 mod watchdog;
 
 pub use original::ORIGINAL_PREFIX;
+pub use route::route;
 pub use serve::{Failed, run};

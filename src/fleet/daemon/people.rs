@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request};
-use proa_base::{audit::Entry, ids::MachineId};
+use proa_base::{audit::Entry, ids::MachineId, projects::Projects};
 use proa_etcd_client::api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use proa_etcd_client::{Client, Error, identities, prefix_range};
 use proa_fleet_model::api::ApiError;
@@ -23,12 +23,16 @@ pub struct User {
     role: Option<Role>,
     /// Empty at the local socket and in a cluster without a key.
     name: String,
+    /// The projects to which its role is limited.
+    pub projects: Option<Projects>,
 }
 
 impl User {
     pub fn of<B>(request: &Request<B>) -> Self {
-        let (role, name) = Principal::of(request).map(|it| (it.role, it.name)).unzip();
-        Self { role, name: name.unwrap_or_default() }
+        match Principal::of(request) {
+            Some(Principal { role, name, projects }) => Self { role: Some(role), name, projects },
+            None => Self { role: None, name: String::new(), projects: None },
+        }
     }
 
     pub fn name(&self) -> &str {
@@ -53,14 +57,22 @@ impl User {
     pub fn admit(&self, method: &Method, path: &str) -> Result<(), ApiError> {
         let text = match self.role {
             Some(role) if role.may_ask(*method != Method::GET) => return Ok(()),
-            Some(Role::Viewer) => "permission denied: the viewer role is read-only",
+            // The route's own check follows.
+            Some(Role::Deployer) => return Ok(()),
+            Some(Role::ProjectViewer) if *method == Method::GET => return Ok(()),
+            Some(Role::Viewer | Role::ProjectViewer) => "permission denied: the viewer role is read-only",
             Some(_) | None => {
                 "authentication required: pass a viewer's or operator's identity file with \
                  --identity (create one with `proa-key issue`)"
             }
         };
-        self.entry(method.as_str(), path).refused("permission denied");
+        self.was_refused(method, path);
         Err(ApiError::new(403, text))
+    }
+
+    /// Logs that a request is outside the user's projects.
+    pub fn was_refused(&self, method: &Method, path: &str) {
+        self.entry(method.as_str(), path).refused("permission denied");
     }
 
     /// Makes a change and logs it. A client that disconnects cancels the future, but perhaps not the

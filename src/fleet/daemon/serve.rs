@@ -66,7 +66,7 @@ pub async fn run(config: Config) -> Result<(), Failed> {
 
     let mut tasks = JoinSet::new();
     let api = Arc::new(Api::new(store.clone(), Arc::clone(&config)));
-    let tls = config.pass.as_ref().map(Door::of).transpose()?.map(ServerTls::from);
+    let tls = config.pass.as_ref().map(Door::of).transpose()?.map(Door::with_projects).map(ServerTls::from);
     let stop = watch::Sender::new(());
     for listener in listeners {
         let api = Arc::clone(&api);

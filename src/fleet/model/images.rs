@@ -15,6 +15,8 @@ use crate::runtime::image::Reference;
 
 /// The start of the name of each image that comes from the cluster.
 pub const PREFIX: &str = "localhost/proa/";
+/// The store's prefix for the records of these images, before the registry's own.
+pub const RECORDS_PARENT: &str = "/proa/images";
 /// The limit for a manifest or a configuration, as in registries.
 pub const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 /// An index, a manifest and a configuration.

@@ -35,7 +35,7 @@ pub struct Snapshot {
 }
 
 /// What to read.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// One key.
     Key(Key),

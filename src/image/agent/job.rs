@@ -17,6 +17,7 @@ use proa_base::utc::now_unix_s;
 use proa_fleet_model::exec::Frame;
 use proa_fleet_model::images::{Digest, repository};
 use proa_image_model::job::{Product, memory_budget_bytes};
+use proa_image_model::tenancy::{Confinement, own_source};
 use proa_image_model::{Images, claim, routes};
 use proa_image_store::job::{RESULT_FILE, disk_budget};
 use proa_machine_api::{About, Code, Error, Result};
@@ -36,6 +37,8 @@ const PROPERTIES: &str = "Requires=docker.service After=docker.service BindsTo=p
                           After=proad-worker.service Delegate=yes DelegateSubgroup=main \
                           CPUWeight=10 IOWeight=10 TasksMax=4096 MemorySwapMax=0 OOMScoreAdjust=900 OOMPolicy=continue \
                           KillSignal=SIGKILL RuntimeDirectory=proa-build RuntimeDirectoryMode=0700";
+/// A deployer's build is part of the service network, and cannot open a device node that an image brings along.
+const CONFINED_PROPERTIES: &str = "Wants=netd.service After=netd.service DevicePolicy=closed";
 /// The least space with which a machine accepts a job.
 const MIN_BUDGET_BYTES: u64 = 32 << 20;
 /// The time for which a second copy of an image is retried.
@@ -60,16 +63,23 @@ pub async fn start(
     mut request: Request<Incoming>,
 ) -> Result<Response<Body>> {
     let (name, source) = object.split_once('/').unzip();
-    let (name, source) = (name.map(repository), source.map(str::parse::<Digest>).transpose()?);
+    let (name, mut source) = (name.map(repository), source.map(str::parse::<Digest>).transpose()?);
+    let project = super::access::project_of(user, request.uri().query())?;
+    source = source.map(|it| project.as_ref().map_or(it.clone(), |project| own_source(project, &it)));
     if request.headers_mut().insert(CHOSEN_HEADER, HeaderValue::from_static("1")).is_none()
         && let Some(endpoint) = choose(host, name.as_deref().unwrap_or_default()).await?
     {
         return peers::forward(host, &endpoint, user, request.map(wire::relay)).await;
     }
+    let confinement = match project {
+        Some(project) => Some(super::access::confine(host, project).await?),
+        None => None,
+    };
     let ((client, response), host) = (proa_machine_host::serve::frames(), Arc::clone(host));
     tokio::spawn(async move {
         let mut input = request.into_body();
-        let result = Box::pin(produce(&host, (name, source), &mut input, &client)).await;
+        let result =
+            Box::pin(produce(&host, (name, source), confinement.as_ref(), &mut input, &client)).await;
         let frames = match result.and_then(|products| Ok(serde_json::to_vec(&products)?)) {
             Ok(json) => [Frame::Stdout(json), Frame::Exit(0)],
             Err(error) if error.message.is_empty() => [Frame::Stdout(Vec::new()), Frame::Exit(1)],
@@ -109,6 +119,7 @@ async fn choose(host: &Host, repository: &str) -> Result<Option<String>> {
 async fn produce(
     host: &Host,
     (name, source): (Option<String>, Option<Digest>),
+    confinement: Option<&Confinement>,
     input: &mut Incoming,
     client: &Sender<Frame>,
 ) -> Result<Vec<Product>> {
@@ -124,7 +135,7 @@ async fn produce(
         }
     };
     say(format!("using machine {}", hostname.trim())).await?;
-    let result = tokio::select! { result = run(host, input, client) => result, () = client.closed() => Err("canceled".into()) };
+    let result = tokio::select! { result = run(host, confinement, input, client) => result, () = client.closed() => Err("canceled".into()) };
     if result.is_err() {
         // It has usually ended by itself.
         let _ = systemctl(&format!("stop {UNIT}")).await;
@@ -138,6 +149,7 @@ async fn produce(
                 name.clone().unwrap_or_else(|| repository(names.first().map_or("", String::as_str)));
             (image.size_bytes, image.used_unix_s) = (*size_bytes, now_unix_s());
             image.holders.insert(machine_id());
+            image.projects.extend(confinement.map(|it| it.project.clone()));
         };
         super::update(host, add).await?;
         // A machine that has just died counts as alive until its lease expires.
@@ -155,7 +167,12 @@ async fn produce(
     Ok(products)
 }
 
-async fn run(host: &Host, input: &mut Incoming, client: &Sender<Frame>) -> Result<Vec<Product>> {
+async fn run(
+    host: &Host,
+    confinement: Option<&Confinement>,
+    input: &mut Incoming,
+    client: &Sender<Frame>,
+) -> Result<Vec<Product>> {
     system::remove(RESULT_FILE).await?;
     let (timeout_s, memory) = (host.work.build_timeout.as_secs(), system::read("/proc/meminfo"));
     let available_bytes =
@@ -167,11 +184,12 @@ async fn run(host: &Host, input: &mut Incoming, client: &Sender<Frame>) -> Resul
         format!("RuntimeMaxSec={}", timeout_s + 60),
         "ExecStopPost=-/usr/bin/fleet-container build-cleanup".to_owned(),
     ]);
-    command.args(properties.map(|it| format!("--property={it}"))).args([
-        "fleet-container",
-        "build",
-        &timeout_s.to_string(),
-    ]);
+    let further = confinement.iter().flat_map(|_| CONFINED_PROPERTIES.split(' ').map(str::to_owned));
+    command.args(properties.chain(further).map(|it| format!("--property={it}")));
+    command.args(["fleet-container", "build", &timeout_s.to_string()]);
+    if let Some(Confinement { project, images }) = confinement {
+        command.arg(project.as_str()).args(images.iter().map(Digest::as_str));
+    }
     let (reader, writer) = std::io::pipe()?;
     let mut child = command
         .stdin(Stdio::piped())

@@ -1,5 +1,6 @@
 //! The cluster's own images. Their records are at `/proa/images/ID`, after the registry's prefix.
 
+pub mod access;
 pub mod job;
 pub mod registry;
 pub mod transfer;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use proa_base::utc::now_unix_s;
 use proa_fleet_model::cluster::Cluster;
-use proa_fleet_model::images::{Chain, Digest, canonical_name};
+use proa_fleet_model::images::{Chain, Digest, RECORDS_PARENT, canonical_name};
 use proa_fleet_model::registry::{Entry, PREFIX, machines_prefix};
 use proa_fleet_model::service::name::Name;
 use proa_fleet_model::txn::{Guard, Op, Txn};
@@ -20,12 +21,11 @@ use proa_machine_api::{Code, Error, Result};
 use proa_machine_host::system::machine_id;
 use proa_machine_host::{Host, peers};
 
-const PARENT: &str = "/proa/images";
 const MAX_ATTEMPTS: usize = 20;
 /// The limit for the transfer of one image: 4 GB at 10 Mbit/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 fn store(host: &Host) -> Result<Store> {
-    Ok(host.fleet()?.registry.under(PARENT))
+    Ok(host.fleet()?.registry.under(RECORDS_PARENT))
 }
 
 fn parse(entries: &[Entry]) -> Result<Images> {

@@ -24,7 +24,8 @@ pub struct Note {
     pub cache_epoch: String,
 }
 
-/// The last build of a service whose image still exists.
-pub fn last<'a>(images: &'a [Listed], service: &Name) -> Option<(&'a Listed, &'a Note)> {
-    images.iter().filter_map(|it| Some((it, it.image.builds.get(service)?))).max_by_key(|it| it.1.number)
+/// The last build of a service whose image still exists. The deployer of another project may have noted the same name.
+pub fn last<'a>(images: &'a [Listed], (stack, service): (&Name, &Name)) -> Option<(&'a Listed, &'a Note)> {
+    let own = images.iter().filter(|it| it.image.projects.is_empty() || it.image.projects.contains(stack));
+    own.filter_map(|it| Some((it, it.image.builds.get(service)?))).max_by_key(|it| it.1.number)
 }

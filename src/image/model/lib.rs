@@ -6,6 +6,7 @@ pub mod builds;
 pub mod job;
 pub mod registry;
 pub mod routes;
+pub mod tenancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +44,9 @@ pub struct Image {
     /// The services for which it was built.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<Name, builds::Note>,
+    /// The projects for which a deployer has built it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub projects: BTreeSet<Name>,
 }
 
 /// The machines that are asked for a copy or a build before giving up.

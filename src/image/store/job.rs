@@ -11,10 +11,12 @@ use std::{env, process, thread};
 use proa_fleet_model::images::{Chain, Digest, canonical_name, id_of};
 use proa_fleet_model::runtime::image::configuration_path;
 use proa_image_model::job::{Build, CACHE_LABEL, Job, MAX_JOB_BYTES, Product, disk_budget_bytes};
+pub use proa_image_model::tenancy::Confinement;
 use proa_podman_executor::podman;
 use proa_volume_model::inventory::size;
 
 use super::blobs::{self, Scratch};
+use crate::sandbox::{self, Sandbox};
 use crate::{Error, files};
 
 /// The file that has the [`Product`]s after a successful job.
@@ -38,7 +40,7 @@ pub fn disk_budget() -> Result<u64, Error> {
 ///
 /// # Errors
 /// The job's. At a limit, the process exits with a message.
-pub fn run(timeout: Duration) -> Result<(), Error> {
+pub fn run(timeout: Duration, confinement: Option<&Confinement>) -> Result<(), Error> {
     let secrets = env::var_os("RUNTIME_DIRECTORY")
         .ok_or_else(|| Error::Image("expected to be run by proad; use fleetctl up".into()))?;
     let own = files::read_trimmed("/proc/self/cgroup")?;
@@ -56,9 +58,21 @@ pub fn run(timeout: Duration) -> Result<(), Error> {
     // serde's message could quote a secret.
     let job = serde_json::from_slice(&line)
         .map_err(|_| Error::Image("invalid request; use the fleetctl of the machines' release".into()))?;
-    let products = match job {
-        Job::Build(job) => build(&job, input, (&scratch.0, secrets.as_ref()), &cgroup).map(|it| vec![it]),
-        Job::Load(name) => load(name, input, &scratch.0, secrets.as_ref()),
+    let products = match (job, confinement) {
+        (Job::Build(job), None) => {
+            build(&job, input, (&scratch.0, secrets.as_ref()), &cgroup, None).map(|it| vec![it])
+        }
+        (Job::Build(job), Some(confinement)) => {
+            confinement.check(&job).map_err(Error::Image)?;
+            let job = Build { project: Some(confinement.project.clone()), ..job };
+            let sandbox = Sandbox::open(&confinement.project, secrets.as_ref())?;
+            let product = build(&job, input, (&sandbox.work(), secrets.as_ref()), &cgroup, Some(&sandbox));
+            sandbox.close().and(product).map(|it| vec![it])
+        }
+        (Job::Load(name), None) => load(name, input, &scratch.0, secrets.as_ref()),
+        (Job::Load(_), Some(_)) => {
+            Err(Error::Image("permission denied: only an operator can load an image".into()))
+        }
     };
     let products = products.map_err(|error| memory_error(&directory).unwrap_or(error))?;
     files::write(RESULT_FILE.as_ref(), &serde_json::json!(products).to_string())
@@ -70,6 +84,7 @@ pub fn run(timeout: Duration) -> Result<(), Error> {
 /// The file system's, or podman's.
 pub fn clean_up() -> Result<(), Error> {
     Scratch::remove_abandoned()?;
+    sandbox::clean_up(u64::MAX)?;
     Ok(proa_podman_executor::remove_build_containers()?)
 }
 
@@ -120,10 +135,17 @@ fn build(
     contexts: impl Read,
     (work, secrets): (&Path, &Path),
     cgroup: &str,
+    sandbox: Option<&Sandbox>,
 ) -> Result<Product, Error> {
     let path = |name: &str| work.join(name).display().to_string();
     job.project.iter().for_each(|it| podman::use_logins_of(it.as_str()));
     unpack(contexts, &work.join("contexts")).map_err(Error::io("receive the build context"))?;
+    // A link would make a directory of the machine the context.
+    if !(0..=job.contexts.len())
+        .all(|it| work.join(format!("contexts/{it}")).symlink_metadata().is_ok_and(|it| it.is_dir()))
+    {
+        return Err(Error::Image("invalid build context: expected a directory".into()));
+    }
     files::write(&work.join("Dockerfile"), &job.dockerfile)?;
     // Docker's format has HEALTHCHECK and SHELL. The client has applied .dockerignore.
     let fixed = "build --format=docker --layers --force-rm --http-proxy=false --ignorefile=/dev/null";
@@ -141,7 +163,10 @@ fn build(
         arguments.push(format!("--build-context={name}={}", path(&format!("contexts/{index}"))));
     }
     for (name, reference) in &job.images {
-        id_of(reference).map_or(Ok(()), |id| super::import(&id, reference))?;
+        if let Some(id) = id_of(reference) {
+            super::import(&id, reference)?;
+            sandbox.map_or(Ok(()), |it| it.add_image(&id, reference))?;
+        }
         arguments.push(format!("--build-context={name}=container-image://{reference}"));
     }
     for (index, (id, value)) in job.secrets.iter().enumerate() {
@@ -150,11 +175,18 @@ fn build(
         arguments.push(format!("--secret=id={id},src={}", file.display()));
     }
     arguments.push(path("contexts/0"));
-    if !proa_podman_executor::bring(&arguments, false)?.success() {
+    let is_built = match sandbox {
+        Some(sandbox) => sandbox.build(&arguments)?,
+        None => proa_podman_executor::bring(&arguments, false)?.success(),
+    };
+    if !is_built {
         return Err(Error::Image("the build failed".into()));
     }
     let id = files::read_trimmed(path("id"))?.parse().map_err(|error| Error::invalid(path("id"), error))?;
-    store(id, Vec::new(), (proa_podman_executor::STORAGE.as_ref(), &[]))
+    match sandbox {
+        Some(it) => store(id, Vec::new(), (&it.root(), &it.options().each_ref().map(String::as_str))),
+        None => store(id, Vec::new(), (proa_podman_executor::STORAGE.as_ref(), &[])),
+    }
 }
 
 fn unpack(compressed: impl Read, directory: &Path) -> io::Result<()> {

@@ -5,6 +5,7 @@ mod error;
 mod files;
 pub mod job;
 pub mod registry;
+mod sandbox;
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -147,6 +148,7 @@ pub fn remove_name(name: &str) -> Result<(), Error> {
 /// # Errors
 /// podman's.
 pub fn prune_cache(age_s: u64) -> Result<(), Error> {
+    sandbox::clean_up(age_s)?;
     if age_s == 0 && Path::new(CACHE_MOUNTS).exists() {
         std::fs::remove_dir_all(CACHE_MOUNTS).map_err(Error::file("remove", CACHE_MOUNTS))?;
     }

@@ -15,16 +15,37 @@ pub const TARGET_HEADER: &str = "proa-machine";
 pub enum Access {
     /// Viewers and operators. The route changes nothing and returns no file or secret.
     Viewer,
+    /// Like [`Self::Viewer`], and also the roles that are limited to projects. The handler returns only their part.
+    Project,
     /// Operators. Each request is written to the audit log, except periodic messages between machines.
     Operator,
+    /// Like [`Self::Operator`], and also deployers. The handler checks that the object is in their projects.
+    Deployer,
+    /// Like [`Self::Operator`], and also viewers and deployers. The object is the caller's own identity.
+    Holder,
     /// The API of another daemon, which keeps its own audit log. Viewers may use `GET`.
     Delegated,
+    /// Like [`Self::Delegated`], for a daemon that limits requests to the caller's projects.
+    DelegatedProject,
 }
 
 impl Access {
     /// Whether a caller with this role may send this method.
     pub fn allows(self, role: Role, method: &str) -> bool {
-        role.may_ask(self == Self::Operator || (self == Self::Delegated && method != "GET"))
+        let (reads, is_deployer) = (method == "GET", role == Role::Deployer);
+        match self {
+            Self::Viewer => role.may_ask(false),
+            Self::Project | Self::Holder => role.may_ask(false) || role.has_projects(),
+            Self::Operator => role.is_root(),
+            Self::Deployer => role.is_root() || is_deployer,
+            Self::Delegated => role.may_ask(!reads),
+            Self::DelegatedProject => role.may_ask(!reads) || is_deployer || (role.has_projects() && reads),
+        }
+    }
+
+    /// Whether proad writes its requests to the audit log.
+    pub fn is_audited(self) -> bool {
+        matches!(self, Self::Operator | Self::Deployer | Self::Holder)
     }
 }
 

@@ -26,7 +26,7 @@ pub enum Task {
     ShowUpdate,
     /// Print the largest directories.
     DiskUsage,
-    /// Remove untagged images, the cache mounts of builds, and old logs.
+    /// Remove untagged images, the cache mounts of builds, deployers' build caches, and old logs.
     Prune,
     /// Print the state of the system for a bug report.
     Describe,
@@ -62,7 +62,7 @@ impl Task {
             ),
             Self::Prune => script(
                 "journalctl --quiet --rotate --vacuum-size=32M; docker image prune --force && \
-                 { systemctl --quiet is-active proa-build || rm -rf /var/tmp/buildah-cache-0; } && df -h /var",
+                 { systemctl --quiet is-active proa-build || rm -rf /var/tmp/buildah-cache-0 /var/lib/containers/build-caches; } && df -h /var",
             ),
             // Not `systemctl status` or `ps`: command lines can contain secrets.
             Self::Describe => script(

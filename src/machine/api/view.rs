@@ -40,6 +40,8 @@ pub struct View {
     pub feed: Option<crate::feed::FeedStatus>,
     /// The stacks that are near their quota in the store.
     pub store_quotas: BTreeMap<String, StoreQuota>,
+    /// The expiry of each identity in use that ends soon, in Unix time, by its holder's name.
+    pub expiring_identities: BTreeMap<String, u64>,
 }
 
 /// A stack's use of the store, as the store's leader reports it.

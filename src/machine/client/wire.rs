@@ -53,10 +53,12 @@ pub async fn send(
         Result::Ok(line.talk(&hyper::client::conn::http1::Builder::new()).await?.ask(request).await?)
     };
     // Boxed, or every caller's future would contain the state of the TLS handshake.
-    exchange
-        .boxed()
-        .await
-        .map_err(|error| Error::new(Code::Unreachable, format!("cannot reach {address}: {error}")))
+    exchange.boxed().await.map_err(|error| {
+        Error::new(
+            Code::Unreachable,
+            proa_transport::tls::with_remedy(format!("cannot reach {address}: {error}")),
+        )
+    })
 }
 
 /// A successful response.

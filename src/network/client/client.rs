@@ -7,7 +7,7 @@ use std::{
     io::{self, BufRead, BufReader, Write},
     net::{IpAddr, Ipv4Addr, TcpStream},
     os::unix::net::UnixStream,
-    path::Path,
+    path::{Path, PathBuf},
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -15,6 +15,7 @@ use std::{
 use proa_base::machine;
 use proa_fleet_model::service::{container::Instance, name::Name, network::Network, route::Route};
 use proa_network_model::{
+    DOCKER_DNS,
     drain::{DRAIN_TIMEOUT, Drain},
     floating::Role,
     ports,
@@ -92,6 +93,20 @@ fn attach_as(
     namespace::connect(&path, &interface).context("connect the network namespace")?;
     let options = vec![format!("--network=ns:{}", path.display()), format!("--dns={}", interface.dns)];
     Ok(Attached { address: interface.address, options })
+}
+
+/// Creates a network namespace that reaches what a replica without `x-proa.access` does, and no service. Returns its
+/// path and its DNS server.
+///
+/// # Errors
+/// See [`attach`].
+pub fn attach_alone(unit: &str, stack: &Name) -> Result<(PathBuf, Ipv4Addr), Error> {
+    // No Compose file can name this network.
+    let networks = [(format!("/{unit}"), Default::default())].into();
+    let network = Network { networks, access: Some(Default::default()), ..Network::default() };
+    let service = unit.parse().map_err(|error| Error::Refused(format!("{error}")))?;
+    attach_as(unit, service, Service { stack: stack.clone(), network }, AttachOptions::default())?;
+    Ok((namespace::path(unit)?, DOCKER_DNS))
 }
 
 /// Puts the replica of a unit file into rotation once the ports of its routes accept connections. The unit's

@@ -236,9 +236,10 @@ impl Ticket {
             (Stream::Plain(_), Role::Machine | Role::Operator) => self.by_address(Tier::Unranked),
             // These certificates are shared by all programs of a machine.
             (Stream::Plain(_), _) | (Stream::Tls(_), Role::Machine | Role::Program) => self.by_address(tier),
-            (Stream::Tls(_), Role::Operator | Role::Viewer | Role::App) => {
-                Client::Identity(tier, guest.name.clone().unwrap_or_default())
-            }
+            (
+                Stream::Tls(_),
+                Role::Operator | Role::Viewer | Role::Deployer | Role::ProjectViewer | Role::App,
+            ) => Client::Identity(tier, guest.name.clone().unwrap_or_default()),
         }
     }
 

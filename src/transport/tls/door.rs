@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proa_base::net;
-use proa_key::{IdentityRecord, MACHINE_HOST, RETIRED_MACHINE, Role, ShutOut, made_unix_s};
+use proa_base::{net, projects::Projects};
+use proa_key::kept::{self, CrossSigned};
+use proa_key::{ClusterKey, IdentityRecord, MACHINE_HOST, RETIRED_MACHINE, Role, ShutOut, Sighting};
+use proa_key::{certificate_fingerprint, key_of_authority, made_unix_s};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
@@ -19,6 +21,7 @@ use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::identities::{is_revoked, note_seen};
+use super::kept::{Kept, KeptVerifier};
 use super::known::Known;
 use super::pass::{Pass, authorities, certified, own_name, read_keys, roots};
 use super::x509::Certificate;
@@ -35,7 +38,11 @@ const CLOSED: &str = "client certificate required: use an https:// endpoint and 
 
 /// Shakes hands with those who dial. The key is read anew when its file changes.
 #[derive(Clone, Debug)]
-pub struct Door(Arc<Fresh<Open>>);
+pub struct Door {
+    open: Arc<Fresh<Open>>,
+    /// Whether the server behind it limits requests to the caller's projects.
+    knows_projects: bool,
+}
 
 /// Between two looks whether a guest may stay.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -45,9 +52,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 struct Open {
     config: Arc<ServerConfig>,
     takes_open: bool,
-    /// The names of the authorities that are believed.
-    issuers: Vec<Vec<u8>>,
-    out: ShutOut,
+    /// The trusted keys, and the cached revocation list.
+    kept: Arc<Kept>,
 }
 
 /// Who has come in.
@@ -57,6 +63,8 @@ pub struct Guest {
     pub role: Role,
     /// His name, if he has shown one.
     pub name: Option<String>,
+    /// The projects of a role that is limited to some.
+    pub projects: Option<Projects>,
     /// The stack of a replica whose connection another machine relays.
     pub stack: Option<String>,
     /// The name that a machine has in the revocation list once it is retired.
@@ -73,7 +81,7 @@ enum Why {
     /// The cluster was open.
     Open,
     /// He has shown a certificate.
-    Shown { issuer: Vec<u8>, made_unix_s: u64, until_unix_s: i64 },
+    Shown { key: String, fingerprint: String, made_unix_s: u64, until_unix_s: i64 },
 }
 
 /// The file beside that of the key with the people who were shut out.
@@ -94,38 +102,37 @@ pub async fn until_out(guest: Option<&Guest>) {
 }
 
 impl Guest {
-    /// The inventory's record of an operator, a viewer or an app.
-    fn record(&self) -> Option<IdentityRecord> {
-        let Why::Shown { made_unix_s, until_unix_s, .. } = self.why else { return None };
-        let name = self.name.clone().filter(|_| !matches!(self.role, Role::Machine | Role::Program))?;
+    /// The inventory's entry for a user's identity.
+    pub fn record(&self) -> Option<(IdentityRecord, Sighting)> {
+        let Why::Shown { key, fingerprint, made_unix_s, until_unix_s } = self.why.clone() else {
+            return None;
+        };
+        let name = self.name.clone().filter(|_| self.role.is_user())?;
         let expires_unix_s = until_unix_s.try_into().ok()?;
-        Some(IdentityRecord { name, role: self.role, issued_unix_s: made_unix_s, expires_unix_s })
+        let record = IdentityRecord { name, role: self.role, issued_unix_s: made_unix_s, expires_unix_s };
+        Some((record, Sighting::Presented { key, fingerprint }))
     }
 
     /// Whether its certificate is from a cluster key that is no longer trusted.
     pub(crate) fn has_retired_key(&self) -> bool {
-        matches!(&self.why, Why::Shown { issuer, .. } if !self.door.0.get().issuers.contains(issuer))
+        matches!(&self.why, Why::Shown { key, fingerprint, .. } if !self.door.open.get().kept.trusts(key, fingerprint))
     }
 
     fn may_stay(&self) -> bool {
-        let open = self.door.0.get();
+        let open = self.door.open.get();
         match &self.why {
             Why::Here => true,
             Why::Open => open.takes_open,
-            Why::Shown { issuer, made_unix_s, until_unix_s } => {
+            Why::Shown { key, fingerprint, made_unix_s, until_unix_s } => {
                 let now = UnixTime::now().as_secs();
                 let is_out = |name: &str, made_unix_s| {
-                    open.out.has(name, made_unix_s, now) || is_revoked(name, made_unix_s, now)
+                    open.kept.list.has(name, made_unix_s, now) || is_revoked(name, made_unix_s, now)
                 };
-                open.issuers.contains(issuer)
+                open.kept.trusts(key, fingerprint)
                     && i64::try_from(now).is_ok_and(|now| now <= *until_unix_s)
-                    && !match self.role {
-                        Role::Machine | Role::Program => {
-                            self.retired_name.as_deref().is_some_and(|it| is_out(it, 0))
-                        }
-                        Role::Operator | Role::Viewer | Role::App => {
-                            is_out(self.name.as_deref().unwrap_or_default(), *made_unix_s)
-                        }
+                    && !match self.role.is_user() {
+                        false => self.retired_name.as_deref().is_some_and(|it| is_out(it, 0)),
+                        true => is_out(self.name.as_deref().unwrap_or_default(), *made_unix_s),
                     }
             }
         }
@@ -143,7 +150,13 @@ impl Door {
             move || Open::read(&key_file, &protocols)
         };
         let files = vec![out_file(&key_file), key_file];
-        Fresh::new(files, make).map(|open| Self(Arc::new(open)))
+        Fresh::new(files, make).map(|open| Self { open: Arc::new(open), knows_projects: false })
+    }
+
+    /// The same door, which also admits the roles that are limited to projects. Its server must enforce that limit.
+    #[must_use]
+    pub fn with_projects(self) -> Self {
+        Self { knows_projects: true, ..self }
     }
 
     /// The door that lets others in by the key of this pass, without a choice of protocols.
@@ -160,7 +173,7 @@ impl Door {
     /// # Errors
     /// He has no business here, or the connection has ended.
     pub async fn accept(&self, mut stream: Socket) -> io::Result<(Stream<Socket>, Guest)> {
-        let open = self.0.get();
+        let open = self.open.get();
         let first = stream.peek().await?;
         if first == Some(HANDSHAKE_RECORD) {
             let mut stream = TlsAcceptor::from(Arc::clone(&open.config)).accept(stream).await?;
@@ -176,10 +189,15 @@ impl Door {
                     ),
                     None => (
                         format!("the client certificate of {} was revoked", name.escape_debug()),
-                        "an operator can create a new identity file with `proa-key issue`",
+                        "an operator can issue a new one with `proactl identity issue`",
                     ),
                 };
                 reject(&mut stream, Reason::Forbidden, &format!("{text}; {advice}")).await;
+                return Err(refused(&text));
+            }
+            if guest.role.has_projects() && !self.knows_projects {
+                let text = format!("permission denied: the {} role cannot use this port", guest.role);
+                reject(&mut stream, Reason::Forbidden, &text).await;
                 return Err(refused(&text));
             }
             guest.record().into_iter().for_each(note_seen);
@@ -194,23 +212,45 @@ impl Door {
         };
         Ok((
             Stream::Plain(stream),
-            Guest { role, name: None, stack: None, retired_name: None, why, door: self.clone() },
+            Guest {
+                role,
+                name: None,
+                projects: None,
+                stack: None,
+                retired_name: None,
+                why,
+                door: self.clone(),
+            },
         ))
     }
 
     fn guest(&self, certificate: &CertificateDer<'_>) -> Option<Guest> {
         let role = Role::of_certificate(&organization(certificate)?)?;
         let shown = Certificate::of(certificate)?;
-        let (issuer, until_unix_s) = (shown.issuer.to_vec(), shown.not_after_s);
-        let why = Why::Shown { issuer, made_unix_s: made_unix_s(shown.serial), until_unix_s };
+        let why = Why::Shown {
+            key: key_of_authority(&shown.issuer_name()?)?.to_owned(),
+            fingerprint: certificate_fingerprint(certificate),
+            made_unix_s: made_unix_s(shown.serial),
+            until_unix_s: shown.not_after_s,
+        };
+        let projects =
+            if role.has_projects() { Some(shown.organizational_unit()?.parse().ok()?) } else { None };
         let stack = shown.organizational_unit().filter(|_| role == Role::Program);
         let id = match role {
             Role::Machine => shown.organizational_unit(),
             Role::Program => shown.subject_serial_number(),
-            Role::Operator | Role::Viewer | Role::App => None,
+            Role::Operator | Role::Viewer | Role::Deployer | Role::ProjectViewer | Role::App => None,
         };
         let retired_name = id.map(|id| format!("{RETIRED_MACHINE}{id}"));
-        Some(Guest { role, name: common_name(certificate), stack, retired_name, why, door: self.clone() })
+        Some(Guest {
+            role,
+            name: common_name(certificate),
+            projects,
+            stack,
+            retired_name,
+            why,
+            door: self.clone(),
+        })
     }
 }
 
@@ -231,18 +271,18 @@ impl Open {
         let mut authorities = authorities(&keys);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots(&authorities).anchors(), provider());
         let verifier = verifier.build().map_err(|error| bad(error.to_string()))?;
+        let list = ShutOut::parse(&std::fs::read_to_string(out_file(key_file)).unwrap_or_default());
+        let kept = Arc::new(Kept { keys: keys.all().map(ClusterKey::cluster).collect(), list });
+        let verifier = Arc::new(KeptVerifier::new(verifier, Arc::clone(&kept)));
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
         let builder = builder.map_err(TlsError::Library)?.with_client_cert_verifier(verifier);
-        let subject =
-            |known: &Arc<Known>| Some(Certificate::of(&known.authority.certificate())?.subject.to_vec());
-        let issuers = authorities.iter().filter_map(subject).collect();
-        let mut config = builder.with_cert_resolver(Arc::new(Shown::new(authorities.swap_remove(0))?));
+        let shown = Shown::new(authorities.swap_remove(0), kept::chain(&kept.list, &keys.own.cluster()))?;
+        let mut config = builder.with_cert_resolver(Arc::new(shown));
         config.alpn_protocols = protocols.to_vec();
         // A resumed handshake would let in whose key is not believed any more.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        let out = ShutOut::parse(&std::fs::read_to_string(out_file(key_file)).unwrap_or_default());
-        Ok(Self { config: Arc::new(config), takes_open: keys.takes_open, issuers, out })
+        Ok(Self { config: Arc::new(config), takes_open: keys.takes_open, kept })
     }
 }
 
@@ -254,11 +294,20 @@ struct Shown {
     own: Arc<Known>,
     name: String,
     hosts: Vec<String>,
+    chain: Vec<CrossSigned>,
     usual: Arc<CertifiedKey>,
 }
 
+/// The chain takes the place of the self-signed CA certificate, at which OpenSSL would stop.
+fn with_chain(mut shown: Arc<CertifiedKey>, chain: &[CrossSigned]) -> Arc<CertifiedKey> {
+    if !chain.is_empty() {
+        Arc::make_mut(&mut shown).cert.splice(1.., chain.iter().map(|it| it.certificate.clone().into()));
+    }
+    shown
+}
+
 impl Shown {
-    fn new(own: Arc<Known>) -> Result<Self, TlsError> {
+    fn new(own: Arc<Known>, chain: Vec<CrossSigned>) -> Result<Self, TlsError> {
         let name = own_name();
         // What cannot be listed is dialed by name, or by one of our own programs.
         let locals = net::locals().unwrap_or_default();
@@ -266,8 +315,8 @@ impl Shown {
         hosts.extend(["127.0.0.1", "::1", "localhost", &name].map(str::to_owned));
         hosts.sort();
         hosts.dedup();
-        let usual = certified(&own.authority.machine(&name, &hosts))?;
-        Ok(Self { own, name, hosts, usual })
+        let usual = with_chain(certified(&own.authority.machine(&name, &hosts))?, &chain);
+        Ok(Self { own, name, hosts, chain, usual })
     }
 }
 
@@ -278,7 +327,10 @@ impl ResolvesServerCert for Shown {
             None => Some(Arc::clone(&self.usual)),
             Some(host) => {
                 let hosts = [self.hosts.as_slice(), &[host.to_owned()]].concat();
-                certified(&self.own.authority.machine(&self.name, &hosts)).ok()
+                Some(with_chain(
+                    certified(&self.own.authority.machine(&self.name, &hosts)).ok()?,
+                    &self.chain,
+                ))
             }
         }
     }

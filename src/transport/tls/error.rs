@@ -105,6 +105,17 @@ pub fn is_untrusted(error: &io::Error) -> bool {
         || matches!(inner(error), Some(HandshakeError::Certificate(Refusal::StrangersCa)))
 }
 
+/// Adds the remedy to a client's message about a server that has rejected its certificate's CA. In TLS 1.3, that alert
+/// arrives after the handshake, and HTTP/2 keeps only its text.
+pub fn with_remedy(message: String) -> String {
+    match message.contains(&Error::AlertReceived(rustls::AlertDescription::UnknownCA).to_string()) {
+        true => format!(
+            "{message}; this identity is from a cluster key that was replaced, so ask an operator for a new one"
+        ),
+        false => message,
+    }
+}
+
 /// What went wrong with a connection, in the words that those of etcd's members have
 /// for it: what the other end complains of is a remote error.
 ///

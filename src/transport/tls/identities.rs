@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use proa_base::file;
-use proa_key::{IdentityRecord, ShutOut};
+use proa_key::{IdentityRecord, ShutOut, Sighting, kept};
 use tokio::sync::Notify;
 
 use super::out_file;
@@ -29,7 +29,7 @@ static NEWLY_SEEN: Notify = Notify::const_new();
 
 struct Seen {
     keys: BTreeSet<String>,
-    unrecorded: VecDeque<IdentityRecord>,
+    unrecorded: VecDeque<(IdentityRecord, Sighting)>,
 }
 
 /// Enforces this revocation list at every door of the process.
@@ -68,28 +68,33 @@ pub(super) fn is_revoked(name: &str, made_unix_s: u64, now_unix_s: u64) -> bool 
     lock(&REVOKED).as_ref().is_some_and(|list| list.has(name, made_unix_s, now_unix_s))
 }
 
+/// Whether the list of [`set_revoked`] keeps a certificate for as long as `key` is trusted.
+pub(super) fn is_kept(key: &str, fingerprint: &str) -> bool {
+    lock(&REVOKED).as_ref().is_some_and(|list| kept::has(list, key, fingerprint))
+}
+
 /// Notes an identity that has authenticated.
-pub(super) fn note_seen(record: IdentityRecord) {
+pub(super) fn note_seen((record, sighting): (IdentityRecord, Sighting)) {
     let mut seen = lock(&SEEN);
     if seen.keys.len() >= MAX_SEEN {
         seen.keys.clear();
     }
     if seen.unrecorded.len() < MAX_SEEN && seen.keys.insert(record.key()) {
-        seen.unrecorded.push_back(record);
+        seen.unrecorded.push_back((record, sighting));
         NEWLY_SEEN.notify_one();
     }
 }
 
 /// Calls `record` for each identity that connects to this process for the first time, until it returns
 /// `true` for it. Runs until it is dropped.
-pub async fn record_seen<F: Future<Output = bool>>(record: impl Fn(IdentityRecord) -> F) {
+pub async fn record_seen<F: Future<Output = bool>>(record: impl Fn(IdentityRecord, Sighting) -> F) {
     loop {
         let next = lock(&SEEN).unrecorded.pop_front();
-        let Some(next) = next else {
+        let Some((next, sighting)) = next else {
             NEWLY_SEEN.notified().await;
             continue;
         };
-        while !record(next.clone()).await {
+        while !record(next.clone(), sighting.clone()).await {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

@@ -7,6 +7,7 @@ mod door;
 mod error;
 mod fresh;
 pub mod identities;
+mod kept;
 mod keys;
 mod known;
 mod p521;
@@ -36,10 +37,10 @@ use tokio_rustls::TlsConnector;
 pub use door::{Door, Guest, HANDSHAKE_RECORD, out_file, require_tls, until_out};
 use error::explained;
 use error::speaks_no_tls;
-pub use error::{TlsError, in_words, is_untrusted};
+pub use error::{TlsError, in_words, is_untrusted, with_remedy};
 pub use fresh::{Fresh, STALE_FOR};
 pub use keys::{identity, provider};
-pub use pass::{Pass, read_keys};
+pub use pass::{CREDENTIAL, CREDENTIAL_PATH, ENDPOINTS, Pass, read_identity, read_keys};
 pub use roots::Roots;
 pub use signature::{verify_tls12, verify_tls13};
 pub use stream::{BlockingStream, Stream};
@@ -241,8 +242,7 @@ fn system_roots() -> Result<Roots, TlsError> {
 
 /// Reads a PEM file, which Windows may have saved as UTF-16 or with a byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let bytes = std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
-    Ok(pem_text(&bytes))
+    Ok(pem_text(&read_identity(path)?))
 }
 
 /// Files that were concatenated have a byte order mark at each joint.

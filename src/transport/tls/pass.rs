@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use proa_base::{machine, text, utc::utc};
 use proa_key::{Identity, Keys};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
@@ -17,6 +18,43 @@ use super::{Roots, TlsError, TlsFiles, certificates, identity, provider};
 
 /// Where somebody has his file, below his home folder.
 const AT_HOME: &str = ".config/proa/identity";
+
+/// The variable with the content of an identity file, optionally in base64.
+pub const CREDENTIAL: &str = "PROA_CREDENTIAL";
+/// The path that stands for [`CREDENTIAL`], so that the private key is never written to a disk.
+pub const CREDENTIAL_PATH: &str = "$PROA_CREDENTIAL";
+
+/// Starts the first line of an identity from the machine API, which lists the cluster's addresses.
+pub const ENDPOINTS: &str = "Endpoints: ";
+
+/// Removes all but the last of the replies that were appended to a private key.
+fn last_reply(mut bytes: Vec<u8>) -> Vec<u8> {
+    let starts = || bytes.windows(ENDPOINTS.len());
+    let is_start = |it: &[u8]| it == ENDPOINTS.as_bytes();
+    if let Some((first, last)) = starts().position(is_start).zip(starts().rposition(is_start)) {
+        bytes.drain(first..last);
+    }
+    bytes
+}
+
+/// The content of a file, or of [`CREDENTIAL`].
+///
+/// # Errors
+/// The file cannot be read, or the variable is neither PEM nor base64.
+pub fn read_identity(path: &Path) -> Result<Vec<u8>, TlsError> {
+    if path != CREDENTIAL_PATH {
+        return std::fs::read(path)
+            .map(last_reply)
+            .map_err(|source| TlsError::Read { path: path.to_owned(), source });
+    }
+    let text = std::env::var(CREDENTIAL).unwrap_or_default();
+    if text.contains("-----BEGIN ") {
+        return Ok(text.into_bytes());
+    }
+    let want = "the line that `proactl identity issue --ci` has printed";
+    let decoded = BASE64_STANDARD.decode(String::from_iter(text.split_whitespace()));
+    decoded.map_err(|_| TlsError::Content { path: path.to_owned(), want })
+}
 
 /// What opens a closed cluster to who dials its machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,8 +157,8 @@ fn refuse_old(path: &Path, certificate: &CertificateDer<'_>) -> Result<(), TlsEr
     match until_s.filter(|until_s| *until_s < now_s) {
         None => Ok(()),
         Some(until_s) => Err(TlsError::Setting(format!(
-            "{} expired on {}, and this computer's clock says {}; create a new identity with \
-             `proa-key issue`",
+            "{} expired on {}, and this computer's clock says {}; ask an operator for a new one, \
+             from `proactl identity issue` or `proa-key issue`",
             path.display(),
             utc(until_s),
             utc(now_s)

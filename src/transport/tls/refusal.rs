@@ -88,7 +88,7 @@ impl fmt::Display for Refusal {
             Self::OtherKeyThanIdentity(path) => write!(
                 f,
                 "the server uses a different cluster key than the identity {}: the file was \
-                 issued under an old key or for another cluster; create a new one with `proa-key \
+                 issued under an old key or for another cluster; get a new one from `proactl identity \
                  issue`",
                 path.display()
             ),

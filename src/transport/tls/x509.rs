@@ -73,6 +73,11 @@ impl<'a> Certificate<'a> {
         attribute(self.parsed.subject(), &OID_X509_COMMON_NAME).filter(|name| !name.is_empty())
     }
 
+    /// The issuer's common name.
+    pub fn issuer_name(&self) -> Option<String> {
+        attribute(self.parsed.issuer(), &OID_X509_COMMON_NAME)
+    }
+
     /// The subject's organization.
     pub fn organization(&self) -> Option<String> {
         attribute(self.parsed.subject(), &OID_X509_ORGANIZATION_NAME)

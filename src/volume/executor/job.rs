@@ -117,6 +117,12 @@ pub fn stage(id: u64, kind: Kind, items: &[Item]) -> Result {
     update(id, |_, job| {
         for (item, place) in items.iter().zip(&places).skip(job.staged.len()) {
             let (directory, markers) = match item.trash.as_deref().map(trash::find).transpose()? {
+                Some(entry) if entry.source != item.source => {
+                    return Err(Error::Invalid(format!(
+                        "the trash entry {} is not of {}",
+                        entry.id, item.source
+                    )));
+                }
                 Some(entry) if Path::new(&entry.directory) != place.private_directory(&entry.id)? => {
                     return Err(Error::Invalid(format!(
                         "{} is on another disk now; its old data is in {}",

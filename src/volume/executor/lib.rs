@@ -5,6 +5,7 @@
 //! Staging and the trash are on the data's own file system, so that replacing and deleting are renames.
 
 pub mod archive;
+pub mod binds;
 pub mod blocks;
 mod changes;
 mod child;

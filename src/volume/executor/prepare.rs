@@ -58,6 +58,21 @@ pub fn volume(
     users::claim(&lock, name)
 }
 
+/// Checks that a named volume is new or a stack's own, and is not a mount of something else.
+///
+/// # Errors
+/// It is not.
+pub fn check_owner(stack: &str, name: &str) -> Result {
+    let stacks = markers::read(name)?.identity.stacks;
+    let is_device = matches!(Place::of(name)?.backing(), Backing::Directory(_) | Backing::Device(_));
+    match (stacks.is_empty() || stacks.contains(stack)) && !is_device {
+        true => Ok(()),
+        false => Err(Error::Invalid(format!(
+            "the volume {name} belongs to another project; declare it as external"
+        ))),
+    }
+}
+
 /// Whether a named volume has a path. One on another file system looks empty until podman mounts it.
 pub fn has_subpath(name: &str, subpath: &str) -> bool {
     Place::of(name).is_ok_and(|it| it.path.join(subpath.trim_start_matches('/')).exists())
@@ -69,6 +84,9 @@ pub fn has_subpath(name: &str, subpath: &str) -> bool {
 /// The replica would see empty or old data.
 pub fn directory(stack: &str, source: &str, tree: &Tree) -> Result<Claim> {
     let (lock, place, path) = (markers::lock()?, Place::with(source, None), Path::new(source));
+    if path.starts_with(STACKS_DIRECTORY) && path.is_symlink() {
+        return Err(Error::Invalid(format!("{source} is a symbolic link")));
+    }
     let mut marker = admit(&lock, &place)?;
     if path.is_dir() || !path.try_exists().map_err(Error::file("read", path))? {
         let (root, below) = path
@@ -96,7 +114,14 @@ pub fn mount_point(source: &str) -> Result {
         return Ok(());
     }
     admit(&markers::lock()?, &Place::with(source, None))?;
-    fs::create_dir_all(source).map_err(Error::file("create", source))
+    let created = match Path::new(source).strip_prefix(STACKS_DIRECTORY) {
+        Ok(below) => {
+            files::create_private_directory(STACKS_DIRECTORY.as_ref())?;
+            files::create_below(STACKS_DIRECTORY.as_ref(), below).map(drop)
+        }
+        Err(_) => fs::create_dir_all(source),
+    };
+    created.map_err(Error::file("create", source))
 }
 
 fn admit(lock: &Lock, place: &Place) -> Result<Marker> {

@@ -74,12 +74,22 @@ pub fn check_reserve(directory: &Path, needed_bytes: u64, needed_inodes: u64) ->
 ///
 /// # Errors
 /// It is absent, or a link leads out of the data.
-pub fn resolve(directory: &Path, relative: &str) -> Result<String> {
+fn resolve(directory: &Path, relative: &str) -> Result<String> {
     let data = directory.join(DATA);
     let path = Path::new(relative).iter().fold(data.clone(), |path, name| path.join(name)).canonicalize();
     let path = path.ok().filter(|path| path.starts_with(&data));
     path.map(|path| path.display().to_string())
         .ok_or_else(|| Error::Invalid(format!("the backup has no /{relative}")))
+}
+
+/// A mount point for an entry in the restored data of a directory; see [`crate::binds`].
+///
+/// # Errors
+/// It is absent, or a link leads out of the data.
+pub fn bind(owner: &str, directory: &Path, relative: &str) -> Result<String> {
+    let path = PathBuf::from(resolve(directory, relative)?);
+    let below = path.strip_prefix(directory).expect("it has been checked");
+    Ok(crate::binds::create(owner, directory, below)?.display().to_string())
 }
 
 /// Moves an entry from the restored data of a directory to the same place in a volume. What is there stays beside it,

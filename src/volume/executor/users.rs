@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::markers::Lock;
 use crate::place::Place;
-use crate::{Error, RUNTIME_DIRECTORY, Result, files, markers, mounts, podman};
+use crate::{Error, RUNTIME_DIRECTORY, Result, binds, files, markers, mounts, podman};
 
 /// crun's state, with a directory for each container.
 const CONTAINERS: &str = "/run/crun";
@@ -65,7 +65,7 @@ pub(crate) fn writers(place: &Place, reach: Reach) -> Result<Vec<Writer>> {
         let source = mount["source"]
             .as_str()
             .filter(|it| it.starts_with('/'))
-            .and_then(|it| fs::canonicalize(it).ok());
+            .and_then(|it| fs::canonicalize(binds::source_of(it.as_ref())).ok());
         let reaches = |source: PathBuf| {
             let is_data = reach == Reach::Overlapping && source::check(&source.to_string_lossy()).is_ok();
             paths.iter().flatten().any(|it| source.starts_with(it) || (is_data && it.starts_with(&source)))

@@ -39,7 +39,8 @@ pub(super) fn check(observation: &Observation, findings: &mut Findings) {
     let open = list(machines.clone().filter(|(_, status)| status.is_open).map(|(machine, _)| &machine.name));
     findings.0.extend(open.as_deref().map(unauthenticated));
     if let Some(names) = list(machines.clone().filter(|(_, it)| it.keys.len() > 1).map(|(it, _)| &it.name)) {
-        let remedy = "run proactl key rotate again with the same key file";
+        let remedy =
+            "run the interrupted proactl key rotate or identity offboard again, with the same key file";
         findings.warning(
             "unfinished-rotation",
             format!("more than one cluster key is trusted by {names}"),

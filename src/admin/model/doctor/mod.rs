@@ -98,8 +98,14 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
         backups::check(overview, &mut findings);
     }
     if let Some(expiry) = observation.identity_expiry_unix_s {
-        let remedy = "issue a new one with proa-key issue, and pass it to proactl context add";
+        let remedy = "run proactl identity renew";
         findings.expiry("your identity", expiry, observation.now_unix_s, remedy);
+    }
+    let others = observation.view.iter().flat_map(|it| &it.expiring_identities);
+    for (name, expiry) in others.filter(|it| Some(*it.1) != observation.identity_expiry_unix_s) {
+        let remedy =
+            "its holder runs proactl identity renew; if it is no longer needed, run proactl identity revoke";
+        findings.expiry(&format!("the identity of {name}"), *expiry, observation.now_unix_s, remedy);
     }
     findings.0.sort_by_key(|finding| finding.severity);
     findings.0

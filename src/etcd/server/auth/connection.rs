@@ -78,7 +78,7 @@ impl Connection {
 
     /// The name of an identity: the certificate of an operator, a viewer or an app.
     fn identity(&self) -> Option<&str> {
-        self.name.as_deref().filter(|_| matches!(self.role, Some(Role::Operator | Role::Viewer | Role::App)))
+        self.name.as_deref().filter(|_| self.role.is_some_and(Role::is_user))
     }
 
     /// Whether the client has proven with a certificate that it may do everything.
@@ -118,7 +118,7 @@ impl Connection {
         match self.role {
             Some(Role::Machine) => !login.is_empty() && login != ROOT,
             Some(Role::Program) => !login.is_empty(),
-            Some(Role::Operator | Role::Viewer | Role::App) => true,
+            Some(Role::Operator | Role::Viewer | Role::Deployer | Role::ProjectViewer | Role::App) => true,
             None => !login.is_empty() || self.name.is_some(),
         }
     }

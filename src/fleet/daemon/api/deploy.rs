@@ -5,18 +5,22 @@ use std::collections::BTreeMap;
 use proa_base::utc::now_unix_s;
 use proa_fleet_model::api::ApiError;
 use proa_fleet_model::cluster::Cluster;
+use proa_fleet_model::images::{self, Digest};
 use proa_fleet_model::registry::{PREFIX, Revision};
 use proa_fleet_model::service::container::Confidential;
 use proa_fleet_model::service::name::{Name, first_word};
 use proa_fleet_model::service::records::SecretId;
 use proa_fleet_model::service::release::rollback::{self, Resealed, Rollback, Target};
 use proa_fleet_model::service::release::{self, origin};
+use proa_fleet_model::service::spec::{Stack, Workload};
 use proa_fleet_model::service::submit::{self, Report, Sealed, Submission};
-use proa_fleet_model::service::{backup, features, schedule, store_prefixes};
+use proa_fleet_model::service::tenancy::{self, ImageOwners, names::Kind};
+use proa_fleet_model::service::{backup, features, schedule, store_prefixes, template};
 use proa_fleet_registry::store::Place;
 
-use super::Api;
-use super::services::{DEFINITIONS, Scope, UNENCRYPTED, unavailable};
+use super::secrets::unavailable;
+use super::services::{DEFINITIONS, Scope, UNENCRYPTED};
+use super::{Api, no_store};
 use crate::people::User;
 
 const UNAUTHENTICATED: &str = "the cluster has no key, so other stacks can reach the reserved prefixes through \
@@ -47,8 +51,11 @@ impl Api {
         &self,
         user: &User,
         name: &Name,
-        submission: &Submission,
+        mut submission: Submission,
     ) -> Result<Report, ApiError> {
+        submission.options.confined = user.projects.is_some();
+        self.complete(&mut submission.stack).await?;
+        let submission = &submission;
         let Submission { stack, options } = submission;
         let refuse = |reason| Err(ApiError::new(400, reason));
         if *name != stack.name {
@@ -64,9 +71,11 @@ impl Api {
                 return refuse(format!("service {service}: {reason}"));
             }
         }
-        for feature in features::of(stack).into_iter().filter(|_| !options.dry_run) {
+        let needed = features::of(stack).into_iter().chain(options.confined.then_some(tenancy::FEATURE));
+        for feature in needed.filter(|_| !options.dry_run) {
             self.require(feature).await?;
         }
+        let images = if options.confined { self.image_owners(stack).await? } else { BTreeMap::new() };
         let own = ["services", "versions"].map(|kind| Place::Under(format!("{PREFIX}{kind}/{name}")));
         let before = self.read(&own).await?.cluster;
         let mut sealed = BTreeMap::new();
@@ -75,9 +84,17 @@ impl Api {
             sealed.insert(service.clone(), self.seal(old, &definition.confidential, options.dry_run).await?);
         }
         let decide = |cluster: &Cluster, read_at| {
+            if options.confined {
+                tenancy::refuse(name, tenancy::refusals(cluster.catalog(), stack, &images, options.dry_run))?;
+            }
             submit::check_plain_units(cluster, stack)?;
             let request = request(user, cluster, read_at);
-            let (txns, mut report) = submit::submit(cluster.catalog(), &request, submission, &sealed)?;
+            let (mut txns, mut report) = submit::submit(cluster.catalog(), &request, submission, &sealed)?;
+            let claims = tenancy::names::claim_all(cluster.catalog(), stack, options.confined);
+            txns.extend(claims.map_err(|it| ApiError::new(409, it))?);
+            if let Some(projects) = user.projects.as_ref().filter(|_| options.dry_run) {
+                tenancy::check_changes(cluster, &txns, projects)?;
+            }
             report.warnings.extend(backup::single_copy_warning(cluster.catalog(), stack));
             report.release.take_if(|_| options.dry_run);
             Ok((if options.dry_run { Vec::new() } else { txns }, report))
@@ -87,7 +104,9 @@ impl Api {
         scope.places.extend(
             stack.services.values().any(|it| !it.spec.volumes.is_empty()).then(|| Place::all("disks")),
         );
-        let mut report = self.apply(scope, decide).await?;
+        let claims = Kind::ALL.map(|kind| Place::Under(format!("{PREFIX}names/{}/{name}", kind.as_str())));
+        scope.places.extend(claims);
+        let mut report = self.apply(user, scope, decide).await?;
         log_release(user, name, &report);
         if sealed.values().any(|it| it.id.is_some()) && !self.vault().encrypts().map_err(unavailable)? {
             report.warnings.push(UNENCRYPTED.to_owned());
@@ -96,6 +115,31 @@ impl Api {
             report.warnings.push(UNAUTHENTICATED.to_owned());
         }
         Ok(report)
+    }
+
+    /// Fills in what no client can know, or be trusted with.
+    async fn complete(&self, stack: &mut Stack) -> Result<(), ApiError> {
+        let has_secrets = stack.services.values().any(|it| !it.spec.secrets.is_empty());
+        let cluster =
+            if has_secrets { self.read(&[Place::all("secrets")]).await?.cluster } else { Cluster::default() };
+        for definition in stack.services.values_mut() {
+            tenancy::secrets::prefer_own(cluster.catalog(), &stack.name, &mut definition.spec);
+            if let Workload::Container(container) = &mut definition.spec.workload {
+                container.has_privileged_hook =
+                    tenancy::privileges::has_privileged_hook(&definition.confidential);
+            }
+        }
+        Ok(())
+    }
+
+    /// The records of the cluster's images that a stack refers to.
+    async fn image_owners(&self, stack: &Stack) -> Result<BTreeMap<Digest, ImageOwners>, ApiError> {
+        let (store, mut all) = (self.store.under(images::RECORDS_PARENT), BTreeMap::new());
+        for id in stack.services.values().filter_map(|it| images::id_of(&template::image(&it.spec)?.0)) {
+            let record = store.read(&format!("{PREFIX}{id}")).await.map_err(no_store)?.entries.pop();
+            all.extend(record.and_then(|it| Some((id, serde_json::from_slice(&it.value).ok()?))));
+        }
+        Ok(all)
     }
 
     pub(super) async fn roll_back(&self, user: &User, target: Target<'_>) -> Result<Report, ApiError> {
@@ -123,7 +167,7 @@ impl Api {
         let decide = |cluster: &Cluster, read_at| {
             Rollback::choose(cluster.catalog(), target)?.plan(&request(user, cluster, read_at), &resealed)
         };
-        let report = self.apply(Scope::of_release(name), decide).await?;
+        let report = self.apply(user, Scope::of_release(name), decide).await?;
         log_release(user, chosen.stack(), &report);
         Ok(report)
     }

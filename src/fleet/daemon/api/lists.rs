@@ -12,7 +12,7 @@ use proa_fleet_registry::{cache::Cache, store::Place};
 use proa_transport::http::{Body, json};
 use tokio::task::{block_in_place, spawn_blocking};
 
-use super::{Api, OPEN, no_store};
+use super::{Api, OPEN, access::Filter, no_store};
 use crate::{people, route::StateQuery};
 
 /// The age at which a list is read again even for a later page.
@@ -56,21 +56,22 @@ impl Api {
         Ok(units)
     }
 
-    pub(super) async fn all_units(&self) -> Result<Response<Body>, ApiError> {
-        Ok(json(
-            StatusCode::OK,
-            &UnitPage { units: self.list_units(Files::Summarized).await?, ..UnitPage::default() },
-        ))
+    pub(super) async fn all_units(&self, filter: &Filter) -> Result<Response<Body>, ApiError> {
+        let mut units = self.list_units(Files::Summarized).await?;
+        units.retain(|it| filter.shows_unit(&it.name));
+        Ok(json(StatusCode::OK, &UnitPage { units, ..UnitPage::default() }))
     }
 
     pub(super) async fn units(
         &self,
         token: Option<String>,
         is_own: bool,
+        filter: &Filter,
     ) -> Result<Response<Body>, ApiError> {
         let page = self.page(token.as_deref())?;
         let (mut units, next_page_token) =
             cached(&self.lists.units, page, self.list_units(Files::Whole), |all| page.cut(all)).await?;
+        units.retain(|it| filter.shows_unit(&it.name));
         if !is_own {
             units.iter_mut().for_each(|unit| self.tell_as_the_original(unit));
         }
@@ -85,14 +86,17 @@ impl Api {
         Ok(block_in_place(|| api::unit_states(&Cluster::from_entries(snapshot.entries))))
     }
 
-    pub(super) async fn all_states(&self) -> Result<Response<Body>, ApiError> {
-        Ok(json(
-            StatusCode::OK,
-            &UnitStatePage { states: self.list_states(None).await?, ..UnitStatePage::default() },
-        ))
+    pub(super) async fn all_states(&self, filter: &Filter) -> Result<Response<Body>, ApiError> {
+        let mut states = self.list_states(None).await?;
+        states.retain(|it| filter.shows_unit(&it.name));
+        Ok(json(StatusCode::OK, &UnitStatePage { states, ..UnitStatePage::default() }))
     }
 
-    pub(super) async fn states(&self, query: StateQuery) -> Result<Response<Body>, ApiError> {
+    pub(super) async fn states(
+        &self,
+        query: StateQuery,
+        filter: &Filter,
+    ) -> Result<Response<Body>, ApiError> {
         let page = self.page(query.token.as_deref())?;
         let select = |all: &[UnitState]| match query.machine.map(|machine| machine.to_string()) {
             Some(machine) => {
@@ -101,11 +105,12 @@ impl Api {
             None => page.cut(all),
         };
         let read = self.list_states(query.unit.as_deref());
-        let (states, token) = if query.unit.is_some() {
+        let (mut states, token) = if query.unit.is_some() {
             select(&read.await?)
         } else {
             cached(&self.lists.states, page, read, select).await?
         };
+        states.retain(|it| filter.shows_unit(&it.name));
         Ok(json(StatusCode::OK, &UnitStatePage { states, next_page_token: query.next(token) }))
     }
 

@@ -28,7 +28,10 @@ impl Api {
         let (endpoint, viewer) =
             (self.endpoint_of(&cluster, machine, "cannot query")?, journal_slots::viewer(&request));
         let viewer = viewer.as_deref().map(|viewer| (journal_slots::FOR_VIEWER, viewer));
-        let headers: Vec<_> = [(FORWARDED, "1")].into_iter().chain(viewer).collect();
+        // That machine filters its response for the user's projects.
+        let user = Principal::of(&request).filter(|it| it.projects.is_some()).map(|it| it.header());
+        let user = user.as_ref().map(|it| (delegation::HEADER, it.to_str().expect("it is printable ASCII")));
+        let headers: Vec<_> = [(FORWARDED, "1")].into_iter().chain(viewer).chain(user).collect();
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let response = client::send(&endpoint, Method::GET, path, None, &headers, FORWARD_TIMEOUT).await;
         response.map(pass_through).map_err(|error| ApiError::new(502, error.to_string()))
@@ -59,8 +62,8 @@ pub(super) async fn relay_to_proad(request: Request<Incoming>) -> Result<Respons
     let user = Principal::of(&request).ok_or_else(|| ApiError::new(403, "permission denied"))?.header();
     let headers = [(delegation::HEADER, user.to_str().expect("it is printable ASCII"))];
     let ((parts, body), proad) = (request.into_parts(), Endpoint::socket(MACHINE_API_SOCKET));
-    let response =
-        client::stream(&proad, parts.method, parts.uri.path(), body, &headers, FORWARD_TIMEOUT).await;
+    let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+    let response = client::stream(&proad, parts.method, path, body, &headers, FORWARD_TIMEOUT).await;
     let unavailable =
         |_| ApiError::new(502, "images need the machine API, and proad does not respond on this machine");
     response.map(pass_through).map_err(unavailable)

@@ -10,23 +10,20 @@ use proa_fleet_model::api::ApiError;
 use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::lookup::failed_on;
 use proa_fleet_model::registry::{PREFIX, Revision};
-use proa_fleet_model::service::certificates::{ACCOUNT_SECRET, ACME_PREFIX, OWN_PREFIX, orders};
-use proa_fleet_model::service::container::SecretBytes;
-use proa_fleet_model::service::features::SINCE;
+use proa_fleet_model::service::certificates::orders;
 use proa_fleet_model::service::name::{Name, first_word};
-use proa_fleet_model::service::records::{CatalogKey, SecretId, SecretRecord};
+use proa_fleet_model::service::records::CatalogKey;
 use proa_fleet_model::service::release::{self, rollback::Target};
-use proa_fleet_model::service::submit::{MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Report, Submission};
+use proa_fleet_model::service::submit::{MAX_SECRET_BYTES, MAX_SUBMISSION_BYTES, Submission};
 use proa_fleet_model::service::volumes::{decisions, inventory, operations, request};
-use proa_fleet_model::service::{commands, lifecycle, login, status};
+use proa_fleet_model::service::{commands, lifecycle, status, tenancy};
 use proa_fleet_model::txn::Txn;
 use proa_fleet_model::unit_name::{UnitName, with_default_type};
-use proa_fleet_registry::secrets::{self, Vault};
-use proa_fleet_registry::{certificates, features, store::Place};
+use proa_fleet_registry::{features, store::Place};
 use proa_transport::http::{Body, json, read_body_up_to};
 use serde::de::DeserializeOwned;
 
-use super::{Api, MAX_ATTEMPTS, contended, is_json, no_store};
+use super::{Api, MAX_ATTEMPTS, access::Filter, contended, is_json, no_store};
 use crate::{people::User, route::ServiceRoute};
 
 pub(super) const UNENCRYPTED: &str = "authentication is not enabled on all machines, so environment values, files and secrets \
@@ -51,6 +48,15 @@ impl Scope {
         let places =
             kinds.iter().map(|kind| Place::all(kind)).chain([Place::Key(CatalogKey::Submissions.into())]);
         Self { places: places.collect(), units: Vec::new() }
+    }
+
+    /// Adds what [`Self::of`] reads.
+    pub fn add(&mut self, kinds: &[&str]) {
+        for place in Self::of(kinds).places {
+            if !self.places.contains(&place) {
+                self.places.push(place);
+            }
+        }
     }
 
     /// Any plain unit may use a volume.
@@ -86,14 +92,16 @@ impl Api {
 
     pub(super) async fn services(
         &self,
-        user: &User,
+        (user, filter): (&User, &Filter),
         route: ServiceRoute,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, ApiError> {
         let report = match &route {
-            ServiceRoute::List(name) => return self.list_services(name.as_ref()).await,
+            ServiceRoute::List(name) => return self.list_services(name.as_ref(), filter).await,
             ServiceRoute::Volumes => {
-                return Ok(json(StatusCode::OK, &inventory::list(&self.read_all().await?.cluster)));
+                let cluster = self.read_all().await?.cluster;
+                let own = user.projects.as_ref().map(|it| tenancy::visible_volumes(&cluster, it));
+                return Ok(json(StatusCode::OK, &own.unwrap_or_else(|| inventory::list(&cluster))));
             }
             ServiceRoute::Deletable(name) => {
                 let cluster = self.read(&VOLUMES.map(Place::all)).await?.cluster;
@@ -102,6 +110,7 @@ impl Api {
             ServiceRoute::Operations => {
                 let cluster = self.read(&[Place::all("volume-work")]).await?.cluster;
                 let all = cluster.catalog().operations.iter().map(|(id, it)| (id, &it.record));
+                let all = all.filter(|(_, it)| filter.shows_operation(it));
                 return Ok(json(StatusCode::OK, &all.collect::<BTreeMap<_, _>>()));
             }
             ServiceRoute::StartOperation => {
@@ -109,31 +118,48 @@ impl Api {
                 return self.start_operation(user, read(request, MAX_SECRET_BYTES).await?).await;
             }
             ServiceRoute::CancelOperation(id) => {
-                let work = self.apply(Scope::with_plain_units(), |it, _| operations::cancel(it, *id));
+                let work = self.apply(user, Scope::with_plain_units(), |it, _| operations::cancel(it, *id));
                 user.change("cancel volume operation", &id.to_string(), work).await
             }
             ServiceRoute::RemoveVolume(name, machine) => {
-                let work =
-                    self.apply(Scope::with_plain_units(), |it, _| decisions::remove(it, name, *machine));
+                let work = self
+                    .apply(user, Scope::with_plain_units(), |it, _| decisions::remove(it, name, *machine));
                 user.change("remove volume", name, work).await
             }
             ServiceRoute::Secrets => {
+                let all = status::secrets(&self.read(&SECRETS.map(Place::all)).await?.cluster);
+                return Ok(json(StatusCode::OK, &filter.secrets(all)));
+            }
+            ServiceRoute::Grants => {
+                let cluster = self.read(&[Place::all("grants")]).await?.cluster;
+                let all = cluster.catalog().grants.iter().filter(|it| filter.shows_grant(it.0));
                 return Ok(json(
                     StatusCode::OK,
-                    &status::secrets(&self.read(&SECRETS.map(Place::all)).await?.cluster),
+                    &BTreeMap::from_iter(all.map(|(pattern, it)| (pattern, &it.record))),
+                ));
+            }
+            ServiceRoute::ChangeGrant(pattern) => {
+                let change = read(request, MAX_SECRET_BYTES).await?;
+                let work = self.apply(user, Scope::of(&["grants"]), |it, _| {
+                    tenancy::grants::change(it.catalog(), pattern, &change)
+                        .map_err(|it| ApiError::new(409, it))
+                });
+                return Ok(json(
+                    StatusCode::OK,
+                    &user.change("change grant", &format!("{pattern} {change}"), work).await?,
                 ));
             }
             ServiceRoute::Up(name) => {
                 self.require(Feature { name: "a deployment", needs: ClusterVersion::OLDEST }).await?;
                 let submission: Submission = read(request, MAX_SUBMISSION_BYTES).await?;
                 let operation = if submission.options.dry_run { "dry run of stack" } else { "deploy stack" };
-                user.change(operation, name.as_str(), self.up(user, name, &submission)).await
+                user.change(operation, name.as_str(), self.up(user, name, submission)).await
             }
             ServiceRoute::Down(name, volumes) => {
                 let deletes = *volumes == commands::Volumes::Delete;
                 let mut scope = Scope::of(if deletes { &VOLUMES } else { &DEFINITIONS });
                 scope.places.push(Place::Under(release::prefix_of(name.as_str())));
-                let work = self.apply(scope, |it, _| commands::down(it.catalog(), name, *volumes));
+                let work = self.apply(user, scope, |it, _| commands::down(it.catalog(), name, *volumes));
                 user.change(
                     if deletes { "remove stack and volumes" } else { "remove stack" },
                     name.as_str(),
@@ -142,8 +168,8 @@ impl Api {
                 .await
             }
             ServiceRoute::Scale(name, count) => {
-                let work =
-                    self.apply(Scope::stack_of(name), |it, _| commands::scale(it.catalog(), name, *count));
+                let work = self
+                    .apply(user, Scope::stack_of(name), |it, _| commands::scale(it.catalog(), name, *count));
                 user.change("scale service", &format!("{name} {count}"), work).await
             }
             ServiceRoute::Releases(name) => {
@@ -171,43 +197,45 @@ impl Api {
                 .await
             }
             ServiceRoute::Stop(name) => {
-                let work = self.apply(Scope::stack_of(name), |it, _| lifecycle::stop(it.catalog(), name));
+                let work =
+                    self.apply(user, Scope::stack_of(name), |it, _| lifecycle::stop(it.catalog(), name));
                 user.change("stop service", name.as_str(), work).await
             }
             ServiceRoute::Start(name) => {
-                let work = self.apply(Scope::of(&DEFINITIONS).with_replicas(name), |it, _| {
+                let work = self.apply(user, Scope::of(&DEFINITIONS).with_replicas(name), |it, _| {
                     lifecycle::start(it.catalog(), name, now_unix_s())
                 });
                 user.change("start service", name.as_str(), work).await
             }
             ServiceRoute::Restart(name) => {
-                let work = self.apply(Scope::of(&DEFINITIONS), |it, _| {
+                let work = self.apply(user, Scope::of(&DEFINITIONS), |it, _| {
                     lifecycle::restart(it.catalog(), name, now_unix_s())
                 });
                 user.change("restart service", name.as_str(), work).await
             }
             ServiceRoute::Replace(name) => {
                 let work =
-                    self.apply(Scope::with_plain_units(), |it, _| commands::replace(it, name.as_str()));
+                    self.apply(user, Scope::with_plain_units(), |it, _| commands::replace(it, name.as_str()));
                 user.change("replace replica", name.as_str(), work).await
             }
             ServiceRoute::Unpin(name, to) => {
                 let unit = name.strip_prefix("unit:").unwrap_or(name);
                 let scope = Scope::of(&VOLUMES).with_units([with_default_type(name), unit.to_owned()]);
-                user.change("unpin", name, self.apply(scope, |it, _| commands::unpin(it, name, *to))).await
+                user.change("unpin", name, self.apply(user, scope, |it, _| commands::unpin(it, name, *to)))
+                    .await
             }
             ServiceRoute::RetryCertificate(host) => {
                 let retry = |it: &Cluster, _| orders::retry(it.catalog(), host, now_unix_s());
-                user.change("retry certificate", host, self.apply(Scope::of(&["orders"]), retry)).await
+                user.change("retry certificate", host, self.apply(user, Scope::of(&["orders"]), retry)).await
             }
             ServiceRoute::SetSecret(name) => {
-                user.change("set secret", name.as_str(), self.set_secret(name, request)).await
+                user.change("set secret", name.as_str(), self.set_secret(user, name, request)).await
             }
             ServiceRoute::RemoveSecret(name) => {
                 user.change(
                     "remove secret",
                     name.as_str(),
-                    self.apply(Scope::of(&SECRETS), |it, _| commands::remove_secret(it, name)),
+                    self.apply(user, Scope::of(&SECRETS), |it, _| commands::remove_secret(it, name)),
                 )
                 .await
             }
@@ -223,12 +251,14 @@ impl Api {
         let sources: Vec<&str> = request.items.iter().map(|it| it.source.as_str()).collect();
         let operation =
             format!("{}{} volume", if request.dry_run { "dry run of " } else { "" }, request.kind.noun());
-        let work = self.apply(Scope::with_plain_units(), |it, _| request::start(it, &request));
+        let work = self.apply(user, Scope::with_plain_units(), |it, _| {
+            let mut request = request.clone();
+            let claims =
+                user.projects.as_ref().map(|own| tenancy::confine_operation(it.catalog(), &mut request, own));
+            let claims = claims.transpose()?.unwrap_or_default();
+            request::start(it, &request).map(|(txns, started)| ([txns, claims].concat(), started))
+        });
         Ok(json(StatusCode::OK, &user.change(&operation, &sources.join(" "), work).await?))
-    }
-
-    pub(super) fn vault(&self) -> Vault {
-        Vault::new(self.store.clone(), self.config.clone())
     }
 
     /// The records of the services whose names start with `name`, which includes those of that stack.
@@ -246,23 +276,36 @@ impl Api {
         Ok(excerpt.cluster)
     }
 
-    async fn list_services(&self, name: Option<&Name>) -> Result<Response<Body>, ApiError> {
+    async fn list_services(&self, name: Option<&Name>, filter: &Filter) -> Result<Response<Body>, ApiError> {
         let mut services =
             status::services(&self.records_of(name.map_or("", Name::as_str)).await?, now_unix_s());
         services.retain(|service| name.is_none_or(|name| [&service.name, &service.stack].contains(&name)));
+        services.retain(|service| filter.shows_project(&service.stack));
         Ok(json(StatusCode::OK, &services))
     }
 
     /// Decides on the current registry and commits, again if a guard fails.
     pub(super) async fn apply<T: Clone>(
         &self,
-        scope: Scope,
+        user: &User,
+        mut scope: Scope,
         decide: impl Fn(&Cluster, Revision) -> Result<(Vec<Txn>, T), ApiError>,
     ) -> Result<T, ApiError> {
         let mut first_report = None;
+        if user.projects.is_some() {
+            scope.add(&[&DEFINITIONS[..], &tenancy::KINDS].concat());
+        }
         'attempts: for _ in 0..MAX_ATTEMPTS {
             let excerpt = self.read_with_units(&scope.places, &scope.units).await?;
-            let (txns, report) = decide(&excerpt.cluster, excerpt.revision)?;
+            let (mut txns, report) =
+                decide(&excerpt.cluster, excerpt.revision).map_err(|error| match &user.projects {
+                    Some(projects) => tenancy::conceal(excerpt.cluster.catalog(), error, projects),
+                    None => error,
+                })?;
+            if let Some(projects) = &user.projects {
+                tenancy::check_changes(&excerpt.cluster, &txns, projects)?;
+                txns = tenancy::serialize(excerpt.cluster.catalog(), txns);
+            }
             for txn in &txns {
                 if self.store.commit(txn).await.map_err(no_store)?.is_none() {
                     continue 'attempts;
@@ -273,50 +316,6 @@ impl Api {
             return Ok(first_report.unwrap_or(report));
         }
         Err(contended("the stack"))
-    }
-
-    /// A value, unless it is lost. Submitting it again is the remedy for that.
-    pub(super) async fn readable(&self, id: Option<&SecretId>) -> Result<Option<Vec<u8>>, ApiError> {
-        let Some(id) = id else { return Ok(None) };
-        match self.vault().open(id).await {
-            Err(secrets::Error::Corrupt | secrets::Error::UnknownKey(_)) => Ok(None),
-            result => result.map(Some).map_err(unavailable),
-        }
-    }
-
-    async fn set_secret(&self, name: &Name, request: Request<Incoming>) -> Result<Report, ApiError> {
-        let SecretBytes(value) = read(request, MAX_SECRET_BYTES.div_ceil(3) * 4 + 2).await?;
-        let refuse = |reason: String| ApiError::new(400, format!("secret {name}: {reason}"));
-        if name.as_str() == ACCOUNT_SECRET || name.as_str().starts_with(ACME_PREFIX) {
-            return Err(refuse(format!(
-                "the name is reserved for ACME; name your own certificate {OWN_PREFIX}NAME"
-            )));
-        }
-        if login::is_scoped(name) {
-            self.require(Feature { name: "a login for a path or a project", needs: SINCE }).await?;
-        }
-        let parsed = name.as_str().starts_with(OWN_PREFIX).then(|| certificates::parse(&value));
-        let certificate = parsed.transpose().map_err(refuse)?.map(|(certificate, _)| certificate);
-        let updated_unix_s = now_unix_s();
-        if certificate.as_ref().is_some_and(|it| it.not_after_unix_s < updated_unix_s) {
-            return Err(refuse("the certificate has expired".to_owned()));
-        }
-        let cluster = self.read(&[Place::Key(CatalogKey::Secret(name.clone()).into())]).await?.cluster;
-        let old = cluster.catalog().secrets.get(name).map(|secret| &secret.id);
-        let mut report = Report::default();
-        if self.readable(old).await?.as_ref() != Some(&value) {
-            let (id, envelope) = self.vault().seal(&value).await.map_err(unavailable)?;
-            let record = SecretRecord { id, updated_unix_s, certificate };
-            report = self
-                .apply(Scope::of(&DEFINITIONS), |it, _| {
-                    Ok(commands::set_secret(it, name, &record, envelope.clone()))
-                })
-                .await?;
-        }
-        if !self.vault().encrypts().map_err(unavailable)? {
-            report.warnings.push(UNENCRYPTED.to_owned());
-        }
-        Ok(report)
     }
 
     /// The records of the service that a unit would be a replica of.
@@ -348,11 +347,4 @@ pub(super) async fn read<T: DeserializeOwned>(
     let body = body.map_err(|error| ApiError::new(400, error.to_string()))?;
     serde_json::from_slice(&body)
         .map_err(|error| ApiError::new(400, format!("unable to decode body: {error}")))
-}
-
-pub(super) fn unavailable(error: secrets::Error) -> ApiError {
-    match error {
-        secrets::Error::Store(error) => no_store(error),
-        other => ApiError::new(500, format!("cannot encrypt secrets: {other}")),
-    }
 }

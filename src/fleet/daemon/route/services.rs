@@ -3,7 +3,7 @@
 use std::{fmt::Display, str::FromStr};
 
 use http::Method;
-use proa_base::ids::MachineId;
+use proa_base::{ids::MachineId, projects::Pattern};
 use proa_fleet_model::{
     api::ApiError,
     service::{commands::Volumes, name::Name, route::Location},
@@ -12,8 +12,8 @@ use proa_fleet_model::{
 use super::{Query, bad, get};
 
 /// The first path segments of these routes.
-pub const COLLECTIONS: [&str; 6] =
-    ["services", "stacks", "volumes", "volume-operations", "secrets", "certificates"];
+pub const COLLECTIONS: [&str; 7] =
+    ["services", "stacks", "volumes", "volume-operations", "secrets", "certificates", "grants"];
 
 /// A request about services, volumes or secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +62,10 @@ pub enum ServiceRoute {
     RemoveSecret(Name),
     /// `POST /certificates/HOST/retry`.
     RetryCertificate(String),
+    /// `GET /grants`.
+    Grants,
+    /// `PATCH /grants/PATTERN`.
+    ChangeGrant(Pattern),
 }
 
 pub(super) fn route(method: &Method, parts: &[&str], query: &Query) -> Result<ServiceRoute, ApiError> {
@@ -89,6 +93,8 @@ pub(super) fn route(method: &Method, parts: &[&str], query: &Query) -> Result<Se
         ("POST", ["services", name, "start"]) => ServiceRoute::Start(named(name)?),
         ("POST", ["services", name, "restart"]) => ServiceRoute::Restart(named(name)?),
         ("POST", ["services", name, "replace"]) => ServiceRoute::Replace(named(name)?),
+        ("GET", ["grants"]) => ServiceRoute::Grants,
+        ("PATCH", ["grants", pattern]) => ServiceRoute::ChangeGrant(pattern.parse().map_err(bad)?),
         ("GET", ["volumes"]) => ServiceRoute::Volumes,
         ("POST", ["volumes", name, "unpin"]) => {
             ServiceRoute::Unpin((*name).to_owned(), parameter(query, "to")?)

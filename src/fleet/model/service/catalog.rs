@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use proa_base::ids::MachineId;
+use proa_base::{ids::MachineId, projects::Pattern};
 use proa_volume_model::disk::{Disk, Survey};
 use proa_volume_model::operation::Operation;
 use serde::de::DeserializeOwned;
@@ -15,6 +15,8 @@ use super::records::{
 };
 use super::release::Release;
 use super::store_prefixes::Owners;
+use super::tenancy::grants::Grant;
+use super::tenancy::names::{Claim, Kind};
 use crate::cluster::remove_member;
 use crate::registry::{Entry, Millis, Revision};
 use crate::unit_name::UnitName;
@@ -57,6 +59,10 @@ pub struct Catalog {
     pub survey: Option<Stored<Survey>>,
     /// Named secrets.
     pub secrets: BTreeMap<Name, Stored<SecretRecord>>,
+    /// The grants for deployers.
+    pub grants: BTreeMap<Pattern, Stored<Grant>>,
+    /// The owners of the names that projects have used.
+    pub names: BTreeMap<(Kind, Name), Stored<Claim>>,
     /// ACME orders, by the name of their secret.
     pub orders: BTreeMap<Name, Stored<Order>>,
     /// All encrypted values.
@@ -87,6 +93,8 @@ impl Catalog {
             CatalogKey::Survey => set_only(&mut self.survey, entry),
             CatalogKey::StorePrefixes => set_only(&mut self.store_prefixes, entry),
             CatalogKey::Secret(name) => set(&mut self.secrets, name, entry),
+            CatalogKey::Grant(pattern) => set(&mut self.grants, pattern, entry),
+            CatalogKey::Name(kind, name) => set(&mut self.names, (kind, name), entry),
             CatalogKey::Order(name) => set(&mut self.orders, name, entry),
             CatalogKey::Timer(unit) => set(&mut self.timers, unit, entry),
             CatalogKey::Envelope(id) => {

@@ -70,6 +70,9 @@ pub struct Container {
     /// Whether [`Confidential::pre_stop`] has a hook.
     #[serde(skip_serializing_if = "is_default")]
     pub has_pre_stop: bool,
+    /// Whether one of its hooks is privileged. fleetd sets this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_privileged_hook: bool,
     /// Whether it must open a published or routed port to be healthy, if it has no health check. A service that
     /// version 0.2 has deployed counts as healthy after a while even without one.
     #[serde(skip_serializing_if = "is_default")]
@@ -264,6 +267,10 @@ pub struct Instance {
     /// under that name, so it must not change for the units of earlier releases either.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stateful: bool,
+    /// Whether a deployer has chosen its settings. Its variables then stay out of podman's own environment, it adopts
+    /// no volume of another stack, and its pull must succeed even if the machine has the image.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub confined: bool,
     /// The services that must be healthy before it starts after a reboot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub after: Vec<Name>,

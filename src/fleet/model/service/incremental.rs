@@ -139,7 +139,11 @@ impl Services {
             | CatalogKey::Timer(_)
             | CatalogKey::Survey
             | CatalogKey::StorePrefixes => {}
-            CatalogKey::Order(_) | CatalogKey::Lock(_) | CatalogKey::Submissions => return,
+            CatalogKey::Grant(_)
+            | CatalogKey::Name(..)
+            | CatalogKey::Order(_)
+            | CatalogKey::Lock(_)
+            | CatalogKey::Submissions => return,
         }
         self.is_upkeep_due |=
             self.is_deleting || !matches!(key, CatalogKey::Service(_) | CatalogKey::Replica(..));

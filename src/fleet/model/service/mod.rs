@@ -36,6 +36,7 @@ pub mod store_prefixes;
 pub mod submit;
 pub mod tags;
 pub mod template;
+pub mod tenancy;
 pub mod unit_usage;
 pub mod unsafe_defaults;
 mod upkeep;

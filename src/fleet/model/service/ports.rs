@@ -11,7 +11,7 @@ use super::route::{PROXY_PORTS, Route};
 use super::spec::Stack;
 
 /// Ports that the cluster chooses from: Swarm's range, below the kernel's ephemeral ports.
-const DYNAMIC: RangeInclusive<u16> = 30_000..=32_767;
+pub(super) const DYNAMIC: RangeInclusive<u16> = 30_000..=32_767;
 const SSH_PORT: u16 = 22;
 
 /// The default ports of the store, fleetd, netd, proad and podman's resolver. Forwarding them would break the cluster.

@@ -12,6 +12,8 @@
 //! | `volume-work/survey` | [`proa_volume_model::disk::Survey`] | engine |
 //! | `secrets/<name>` | [`SecretRecord`] | API |
 //! | `envelopes/<id>` | the encrypted key of one secret value | API |
+//! | `grants/<pattern>` | [`super::tenancy::grants::Grant`] | API |
+//! | `names/<kind>/<name>` | [`super::tenancy::names::Claim`] | API |
 //! | `orders/<secret>` | [`super::certificates::Order`] | netd |
 //! | `locks/<name>` | the holder, under its machine's lease | agent |
 //! | `timers/<unit>` | the time of the last run | engine |
@@ -21,9 +23,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use proa_base::ids::MachineId;
+use proa_base::{ids::MachineId, projects::Pattern};
 use serde::{Deserialize, Serialize};
 
+use super::tenancy::names::Kind;
 use super::{certificates::Certificate, is_default, name::Name, network::Network, spec::Spec, spec::Volume};
 use crate::registry::Key;
 use crate::unit_name::UnitName;
@@ -45,6 +48,8 @@ pub enum CatalogKey {
     Survey,
     Secret(Name),
     Envelope(SecretId),
+    Grant(Pattern),
+    Name(Kind, Name),
     Order(Name),
     Lock(String),
     Timer(UnitName),
@@ -65,6 +70,8 @@ impl CatalogKey {
             ["volume-work", id] => Self::Operation(id.parse().ok()?),
             ["secrets", name] => Self::Secret(name.parse().ok()?),
             ["envelopes", id] => Self::Envelope(id.parse().ok()?),
+            ["grants", pattern] => Self::Grant(pattern.parse().ok()?),
+            ["names", kind, name] => Self::Name(Kind::parse(kind)?, name.parse().ok()?),
             ["orders", name] => Self::Order(name.parse().ok()?),
             ["locks", name @ ..] => Self::Lock(name.join("/")),
             ["timers", unit] => Self::Timer(unit.parse().ok()?),
@@ -88,6 +95,8 @@ impl fmt::Display for CatalogKey {
             Self::Survey => f.write_str("volume-work/survey"),
             Self::Secret(name) => write!(f, "secrets/{name}"),
             Self::Envelope(id) => write!(f, "envelopes/{id}"),
+            Self::Grant(pattern) => write!(f, "grants/{pattern}"),
+            Self::Name(kind, name) => write!(f, "names/{}/{name}", kind.as_str()),
             Self::Order(name) => write!(f, "orders/{name}"),
             Self::Lock(name) => write!(f, "locks/{name}"),
             Self::Timer(unit) => write!(f, "timers/{unit}"),
@@ -272,6 +281,9 @@ pub struct Version {
     /// Whether only a registry may resolve its tag, as after `up --pull`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub must_pull: bool,
+    /// Whether a deployer has submitted it; see [`super::container::Instance::confined`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub confined: bool,
     /// The cause of the version.
     pub cause: Cause,
     /// The version that `fleetctl restart` has copied.

@@ -71,6 +71,9 @@ pub struct Options {
     pub inactive: Vec<Name>,
     /// The checkout of the files.
     pub origin: Option<Origin>,
+    /// Whether the sender is a deployer. Only fleetd sets this.
+    #[serde(skip)]
+    pub confined: bool,
 }
 
 /// The response to a request that changes services.
@@ -257,6 +260,7 @@ pub fn submit(
             secrets,
             submission: request.read_at.0,
             must_pull,
+            confined: options.confined,
             image,
             ..Version::default()
         };

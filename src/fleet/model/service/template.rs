@@ -36,6 +36,8 @@ pub(super) fn unit(stack: &Name, service: &Name, version: &Version, replica: &Re
             if version.must_pull && version.image.is_none() {
                 instance.container.pull = PullPolicy::Always;
             }
+            // Only the first pull of a registry's image has to prove that the project may use it.
+            instance.confined &= version.image.is_none() && instance.container.pull != PullPolicy::Never;
             container_unit::pull(&instance)
         }
         Some(_) | None => workload(stack, service, version, replica.slot),
@@ -84,6 +86,7 @@ pub fn instance(stack: &Name, service: &Name, version: &Version, slot: u32) -> I
         slot,
         job: *job,
         stateful: !version.spec.volumes.is_empty(),
+        confined: version.confined,
         after: version
             .spec
             .depends_on
