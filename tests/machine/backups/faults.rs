@@ -101,3 +101,20 @@ fn no_fault_of_restic_costs_a_backup_or_leaves_a_false_status() {
         }
     }
 }
+
+#[test]
+fn a_backup_survives_a_power_cut_of_the_machine_that_is_its_target() {
+    let Some(mut site) = Site::start_on_lossy_disks(1) else { return };
+    let service = format!("{BASE}, command: sleep 9999, volumes: ['data:/data']");
+    site.operator
+        .write("compose.yaml", &format!("name: shop\nservices: {{db: {{{service}}}}}\nvolumes: {{data: }}"));
+    site.operator.run(
+        "fleetctl up; proactl backup target set $M1:/srv/backups; fleetctl cp compose.yaml db:/data/row",
+    );
+    site.operator.expect("proactl backup run shop", "Saved shop_data");
+    site.machines[0].power_cut();
+    site.machines[0].boot(&site.place.network);
+    site.wait_until_healthy();
+    site.operator.wait_for("proactl backup restore -y shop --into test", &["Restored test_data"]);
+    site.machines[0].ask("grep 'name: shop' $(docker volume inspect -f '{{.Mountpoint}}' test_data)/row");
+}
