@@ -46,6 +46,7 @@ mod soak;
 mod ssh;
 mod stacks;
 mod system;
+mod teams;
 mod unattended;
 mod unit_bench;
 mod unit_files;

@@ -7,7 +7,7 @@ use proa_qemu::registry;
 use proa_test_support::namespaces::{GATEWAY, run};
 use proa_test_support::prerequisites::{as_root_in_namespaces, has_image, image_dir};
 use proa_test_support::userland::{Machine, has_wireguard};
-use proa_test_support::{operator::Operator, place::Place};
+use proa_test_support::{demo, operator::Operator, place::Place};
 
 /// The number of the last computer, which is never part of the cluster.
 pub const SERVER: usize = 7;
@@ -74,6 +74,13 @@ impl Site {
     /// free, which the host's disk does not guarantee.
     pub fn start_for_builds(count: usize, parameters: &str) -> Option<Self> {
         Self::start_on(Storage::Tmpfs, count, || parameters.to_owned())
+    }
+
+    /// Like [`Self::start_on_lossy_disks`], with additional kernel parameters and the demo's images in a registry.
+    pub fn start_with_registry(count: usize, parameters: &str) -> Option<Self> {
+        Self::start_on(Storage::LossyDisk, count, || {
+            format!("network.acme-directory=off {parameters} {}", demo::serve_images())
+        })
     }
 
     /// Like [`Self::start`], with additional kernel parameters.

@@ -4,8 +4,9 @@
 //! health check command that exist in it, and no `monitor` period. A service that has only `build` is built, from a
 //! stand-in for its missing Dockerfile. All other keys stay as written.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::process::Output;
 use std::time::Instant;
 
 use proa_test_support::compose::{json, projects, run_in};
@@ -38,11 +39,10 @@ fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-#[test]
-#[ignore = "takes up to a minute per project; run by make stacks"]
-fn compose_projects_come_up_and_go_down() {
+/// A machine that has the valid projects in `/var/stacks`, its registry, and their names.
+fn start() -> Option<(Cluster, Registry, Vec<String>)> {
     if !(has_image() && as_root_in_namespaces()) {
-        return;
+        return None;
     }
     let place = Place::new(2);
     let copies = place.path("machine1/files/var/stacks");
@@ -68,11 +68,18 @@ fn compose_projects_come_up_and_go_down() {
         }
     }
     let cluster = Cluster::start_in(place, 1, &format!("fleet.metadata={}", metadata(&services)));
-    let (machine, _registry) = (&cluster.machines[0], Registry::start());
+    let (machine, registry) = (&cluster.machines[0], Registry::start());
     push_stand_in(machine, &services);
     // Real machines have this device, but namespace machines must not reach the host's kernel log.
     machine.ask("touch /dev/kmsg && mount --bind /dev/null /dev/kmsg");
-    let mut failed = Vec::new();
+    Some((cluster, registry, names))
+}
+
+#[test]
+#[ignore = "takes up to a minute per project; run by make stacks"]
+fn compose_projects_come_up_and_go_down() {
+    let Some((cluster, _registry, names)) = start() else { return };
+    let (machine, mut failed) = (&cluster.machines[0], Vec::new());
     for name in &names {
         let start = Instant::now();
         match deploy(machine, name) {
@@ -85,6 +92,43 @@ fn compose_projects_come_up_and_go_down() {
     }
     println!("{} of {} projects came up", names.len() - failed.len(), names.len());
     assert!(!names.is_empty() && failed.len() * 10 <= names.len(), "failed: {}", failed.join(","));
+}
+
+/// Compares the cluster's verdicts in dry runs. The deployer gets the grants that its refusal names.
+#[test]
+#[ignore = "run by make stacks"]
+fn a_deployer_is_refused_only_for_keys_that_are_named() {
+    let Some((cluster, _registry, names)) = start() else { return };
+    let (machine, mut counts) = (&cluster.machines[0], BTreeMap::<String, usize>::new());
+    let credential = machine.wait_for("proactl identity issue ci --role deployer --project '*' --ci");
+    for name in &names {
+        let up = |variable: &str| {
+            let output = machine.run(&format!(
+                "cd /var/stacks/{name} && {variable} fleetctl up --dry-run . /tmp/stand-ins.yaml"
+            ));
+            if output.status.success() { Ok(()) } else { Err(said(&output)) }
+        };
+        if prepare(machine, name).is_err() || up("").is_err() {
+            println!("{name}: not counted: an operator cannot deploy it");
+            continue;
+        }
+        let as_deployer = || up(&format!("PROA_CREDENTIAL={}", credential.trim()));
+        let granted = as_deployer().map(|()| "deployed without grants").or_else(|refusal| {
+            let command = refusal.lines().find_map(|it| it.strip_prefix("an operator can grant that with: "));
+            machine.ask(command.ok_or(refusal.clone())?);
+            as_deployer().map(|()| "deployed with grants")
+        });
+        let outcomes = granted.map(|it| BTreeSet::from([it.to_owned()])).unwrap_or_else(|refusal| {
+            let lines = Vec::from_iter(refusal.lines().filter(|it| it.starts_with("service ")));
+            assert!(!lines.is_empty() && refusal.contains("no grant allows"), "{name}: {refusal}");
+            println!("{name}: refused\n    {}", lines.join("\n    "));
+            let keys = lines.iter().map(|it| format!("refused for {}", it.split(": ").nth(1).unwrap()));
+            keys.chain(["refused".to_owned()]).collect()
+        });
+        outcomes.into_iter().for_each(|it| *counts.entry(it).or_default() += 1);
+    }
+    println!("{counts:#?}");
+    assert!(counts.keys().any(|it| it.starts_with("deployed")));
 }
 
 /// The fleet metadata that satisfies the services' label constraints.
@@ -238,31 +282,41 @@ fn prepare_volumes(machine: &Machine, model: &Value, warnings: &str) {
     machine.run(&script.join("\n"));
 }
 
-fn deploy(machine: &Machine, name: &str) -> Result<(), String> {
-    let directory = &format!("/var/stacks/{name}");
-    let fleetctl = |arguments: &str| {
-        machine.run(&format!("cd {} && timeout {TIMEOUT_S} fleetctl {arguments}", quote(directory)))
-    };
-    let check = |arguments: &str| {
-        let output = fleetctl(arguments);
-        let printed = said(&output);
-        let lines: Vec<_> = printed.lines().filter(|line| !line.starts_with("WARNING")).collect();
-        let last = lines[lines.len().saturating_sub(12)..].join("\n");
-        output
-            .status
-            .success()
-            .then_some(printed)
-            .ok_or(format!("fleetctl {arguments}: {}\n{last}", output.status))
-    };
-    let model = json(&fleetctl("config --json"))?;
+fn fleetctl(machine: &Machine, name: &str, arguments: &str) -> Output {
+    machine.run(&format!(
+        "cd {} && timeout {TIMEOUT_S} fleetctl {arguments}",
+        quote(&format!("/var/stacks/{name}"))
+    ))
+}
+
+fn check(machine: &Machine, name: &str, arguments: &str) -> Result<String, String> {
+    let output = fleetctl(machine, name, arguments);
+    let printed = said(&output);
+    let lines: Vec<_> = printed.lines().filter(|line| !line.starts_with("WARNING")).collect();
+    let last = lines[lines.len().saturating_sub(12)..].join("\n");
+    output
+        .status
+        .success()
+        .then_some(printed)
+        .ok_or(format!("fleetctl {arguments}: {}\n{last}", output.status))
+}
+
+/// Creates what a project needs, and `/tmp/stand-ins.yaml`. Returns its model and its warnings.
+fn prepare(machine: &Machine, name: &str) -> Result<(Value, String), String> {
+    let model = json(&fleetctl(machine, name, "config --json"))?;
     create_prerequisites(machine, &model);
     // Without the override file, so that it cannot hide a refusal.
-    let warnings = check("verify")?;
+    let warnings = check(machine, name, "verify")?;
     prepare_volumes(machine, &model, &warnings);
     machine.write("/tmp/stand-ins.yaml", override_file(&model).to_string());
-    let up = check("up --timeout 120s . /tmp/stand-ins.yaml")
+    Ok((model, warnings))
+}
+
+fn deploy(machine: &Machine, name: &str) -> Result<(), String> {
+    let (model, warnings) = prepare(machine, name)?;
+    let up = check(machine, name, "up --timeout 120s . /tmp/stand-ins.yaml")
         .and_then(|_| check_containers(machine, &model, &warnings));
-    up.and(check("down --volumes").map(drop))
+    up.and(check(machine, name, "down --volumes").map(drop))
 }
 
 /// Checks with podman that each service other than a job has its replicas.
