@@ -43,7 +43,7 @@ copy_listed() {
 # Moves the programs for which the overlay has a wrapper script of the same name.
 move_wrapped() {
     mkdir -p "$tree/usr/libexec/proa"
-    mv "$tree"/usr/{bin/hostname,bin/mount.nfs,lib/systemd/system-generators/systemd-fstab-generator} "$tree/usr/libexec/proa"
+    mv "$tree"/usr/{bin/hostname,bin/journalctl,bin/mount.nfs,lib/systemd/system-generators/systemd-fstab-generator} "$tree/usr/libexec/proa"
 }
 
 # Modes must not depend on the builder: only root unpacks setuid bits, and a checkout follows the umask.
@@ -138,6 +138,7 @@ enable_units() {
     # udev starts on demand; see src/boot/udev.rs.
     rm "$system"/{sockets,sysinit}.target.wants/systemd-udev*
     ln -s ../systemd-udevd-control.socket "$system/sockets.target.wants"
+    ln -s ../systemd-journald@.socket "$system/sockets.target.wants/systemd-journald@services.socket"
     # Every start of a service would check and log their conditions again if sysinit.target wanted them.
     mv "$system"/sysinit.target.wants/systemd-{modules-load,sysctl}.service "$system/multi-user.target.wants"
     ln -sf ../remote-fs.target "$system/multi-user.target.wants"

@@ -6,11 +6,13 @@ use std::{cell::Cell, path::Path, time::Duration};
 
 use http::{Method, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::body::{Bytes, Incoming};
+use proa_base::known::{Gap, Partial};
 use proa_base::percent::component as encode;
 use proa_fleet_client::{
     OPEN, OWN_CLIENT,
     client::{self, Endpoint},
 };
+use proa_fleet_model::journal::ALLOW_STALE;
 use proa_fleet_model::{
     api::{ErrorBody, Machine, MachinePage, Unit, UnitPage, UnitState, UnitStatePage},
     cordon::Cordon,
@@ -53,6 +55,7 @@ pub struct Remote {
     current: Cell<usize>,
     timeout: Duration,
     is_open: Cell<bool>,
+    allows_stale: Cell<bool>,
 }
 
 impl Remote {
@@ -64,12 +67,33 @@ impl Remote {
             current: Cell::new(0),
             timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
             is_open: Cell::new(false),
+            allows_stale: Cell::new(false),
         }
     }
 
     /// The endpoint that has responded last.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoints[self.current.get()]
+    }
+
+    /// Runs a read, and again on the last known records if the store is unavailable. Later reads then use those too.
+    pub async fn or_stale<T>(
+        &self,
+        read: impl AsyncFn() -> Result<T, super::Error>,
+    ) -> Result<Partial<T>, super::Error> {
+        match read().await {
+            Err(
+                // fleetd may still be trying the members that are down.
+                error @ super::Error::Remote(
+                    Error::Refused { status: StatusCode::SERVICE_UNAVAILABLE, .. }
+                    | Error::Client(client::Error::Late { .. }),
+                ),
+            ) if !self.allows_stale.replace(true) => {
+                let gaps = vec![Gap::new("the current state, so this uses the last known one", &error)];
+                read().await.map(|value| Partial { value, gaps }).or(Err(error))
+            }
+            result => result.map(|value| Partial { value, gaps: Vec::new() }),
+        }
     }
 
     /// Whether an answer has said that no key closes the cluster.
@@ -245,14 +269,14 @@ impl Remote {
         let timeout = timeout * (1 + body.as_ref().map_or(0, |body| body.len() >> 20) as u32);
         let (first, mut index) = (self.current.get(), self.current.get());
         // A server's error, such as a missing quorum, explains more than an unreachable machine does.
-        let mut refusal = None;
+        let mut best = None;
         let answer = loop {
             let result = client::send(
                 &self.endpoints[index],
                 method.clone(),
                 path,
                 body.clone(),
-                &[OWN_CLIENT],
+                &[OWN_CLIENT, ALLOW_STALE][..1 + usize::from(self.allows_stale.get())],
                 timeout,
             )
             .await;
@@ -262,12 +286,21 @@ impl Remote {
                 Err(_) => method == Method::GET,
                 Ok(answer) => method == Method::GET && answer.status().is_server_error(),
             };
+            let rank = |it: &Result<_, _>| match it {
+                Ok(_) => 2,
+                Err(client::Error::Connect { .. }) => 0,
+                Err(_) => 1,
+            };
+            let (source, result) = match best.take() {
+                Some((source, earlier)) if rank(&earlier) > rank(&result) => (source, earlier),
+                _ => (index, result),
+            };
             index = (index + 1) % self.endpoints.len();
             if !may_repeat || index == first {
-                break refusal.filter(|_| result.is_err()).unwrap_or(result)?;
+                self.current.set(source);
+                break result?;
             }
-            refusal = Some(result).filter(|it| !matches!(it, Err(client::Error::Connect { .. }))).or(refusal);
-            self.current.set(index);
+            best = Some((source, result));
         };
         self.is_open.set(self.is_open.get() || answer.headers().contains_key(OPEN));
         Ok(answer)

@@ -118,12 +118,17 @@ fn row(Report { machine, status, locked, .. }: &Report) -> [String; 10] {
 impl Doctor {
     pub async fn run(self, target: &Target) -> Result<u8> {
         target.reject_selection()?;
-        let findings = match target.cluster().await {
-            Ok(cluster) => diagnose(&diagnosis::everything(&cluster).await?),
-            Err(error) => {
-                vec![unauthenticated(&diagnosis::open_store(&target.context()?.1).await.ok_or(error)?)]
-            }
+        let (findings, gaps) = match target.cluster().await {
+            Ok(cluster) => diagnosis::everything(&cluster).await.map(|it| (diagnose(&it.value), it.gaps))?,
+            Err(error) => (
+                vec![unauthenticated(&diagnosis::open_store(&target.context()?.1).await.ok_or(error)?)],
+                Vec::new(),
+            ),
         };
+        gaps.iter().for_each(|it| eprintln!("warning: {it}"));
+        if findings.is_empty() && !gaps.is_empty() {
+            return Err("the rest of the cluster has no problem".into());
+        }
         if self.json {
             output::json(&findings)?;
         } else if findings.is_empty() {
@@ -142,14 +147,15 @@ impl Doctor {
 impl Audit {
     pub async fn run(self, target: &Target) -> Result {
         let (cluster, machines) = target.machines(Scope::AllByDefault).await?;
-        let (entries, errors) = diagnosis::audit_log(&cluster, &machines).await;
+        let proa_base::known::Partial { value: entries, gaps } =
+            diagnosis::audit_log(&cluster, &machines).await;
         match self.json {
             true => output::json(&entries)?,
             false => entries.iter().for_each(|it| {
                 say(format!("{} {} {}", utc(it.time_unix_us / 1_000_000), it.machine, it.text))
             }),
         }
-        output::all_succeeded(errors.into_iter().map(Err))
+        output::all_succeeded(gaps.into_iter().map(|it| Err(it.to_string().into())))
     }
 }
 

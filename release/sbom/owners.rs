@@ -26,8 +26,9 @@ const GENERATED: [(&str, &str); 11] = [
 ];
 
 /// Packaged programs that `buildroot/rootfs.sh` moves to make way for a wrapper, and their original paths.
-const WRAPPED: [(&str, &str); 3] = [
+const WRAPPED: [(&str, &str); 4] = [
     ("usr/libexec/proa/hostname", "usr/bin/hostname"),
+    ("usr/libexec/proa/journalctl", "usr/bin/journalctl"),
     ("usr/libexec/proa/mount.nfs", "usr/bin/mount.nfs"),
     ("usr/libexec/proa/systemd-fstab-generator", "usr/lib/systemd/system-generators/systemd-fstab-generator"),
 ];

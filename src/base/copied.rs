@@ -40,6 +40,10 @@ pub fn take_new_id(known: MachineId) -> io::Result<Option<MachineId>> {
     if fs::rename(journal(known), journal(new)).is_ok() {
         run("systemctl", &["restart", "systemd-journald.service"]);
     }
+    let of_services = |id| journal(id).with_extension("services");
+    if fs::rename(of_services(known), of_services(new)).is_ok() {
+        run("systemctl", &["try-restart", "systemd-journald@services.service"]);
+    }
     // systemctl queues one unit at a time. As a child of one of them, it would be killed before the rest.
     let restart = ["--quiet", "--collect", "systemctl", "--no-block", "try-restart"];
     run("systemd-run", &[&restart[..], &DAEMONS[..]].concat());

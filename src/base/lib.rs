@@ -13,6 +13,7 @@ pub mod exposure;
 pub mod file;
 pub mod flags;
 pub mod ids;
+pub mod known;
 pub mod log;
 pub mod machine;
 pub mod near;

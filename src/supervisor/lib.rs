@@ -18,6 +18,7 @@ mod files;
 mod freezer;
 mod hooks;
 mod image;
+mod journal;
 mod mounts;
 mod network;
 mod network_owner;

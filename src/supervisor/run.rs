@@ -30,6 +30,7 @@ use crate::{Error, attach, cleanup, files, image, mounts, network, syscall};
 /// If the container cannot be prepared or supervised. The unit's `cleanup` removes the remains.
 pub fn run(unit_file: &Path) -> Result<u8, Error> {
     let replica = Replica::load(unit_file)?;
+    crate::journal::connect(&replica.unit);
     loop {
         if let Some((status, is_stopped)) =
             run_container(&replica, |command| connect_streams(&replica.instance, command))?

@@ -51,6 +51,7 @@ pub const TYPED_ELSEWHERE: &[(&str, &str, &str, &str)] = &[
     ("docs/teams.md", "project grant", "tests/machine/teams/daily.rs", "\"project grant\""),
     ("docs/teams.md", "identity offboard", "tests/machine/teams/ci.rs", "\"identity offboard\""),
     ("docs/ci.md", "ci-staging", "tests/machine/teams/ci.rs", "\"ci-staging\""),
+    ("docs/monitoring.md", "identity issue prometheus", "tests/machine/operations/history.rs", "\"identity issue prometheus\""),
     ("docs/alerts.md", "proactl alert set", "tests/machine/delivery/alerts.rs", "proactl alert set"),
     ("docs/encryption.md", "proactl init", "tests/machine/encryption/installation.rs", "\"proactl init\""),
     ("docs/encryption.md", "disk unlock", "tests/machine/encryption/recovery.rs", "\"disk unlock\""),

@@ -42,13 +42,16 @@ const BEACONS: u16 = 2382;
 const TUNNELS: [u16; 3] = [2383, 2384, 2385];
 
 /// Sockets that every user of a machine reaches, and what one would do there: each line has to fail.
-const FOR_ALL_USERS: [(&str, &str); 10] = [
+const FOR_ALL_USERS: [(&str, &str); 13] = [
     ("/run/dbus/system_bus_socket", "systemctl stop etcd"),
     ("/run/dbus/system_bus_socket", "systemctl reboot"),
     ("/run/dbus/system_bus_socket", "update_engine_client -update"),
     ("/run/systemd/journal/dev-log", "journalctl -q -n 1 | grep ."),
     ("/run/systemd/journal/socket", "journalctl -q -n 1 | grep ."),
     ("/run/systemd/journal/stdout", "journalctl -q -n 1 | grep ."),
+    ("/run/systemd/journal.services/dev-log", "journalctl -q -n 1 --namespace=services | grep ."),
+    ("/run/systemd/journal.services/socket", "journalctl -q -n 1 --namespace=services | grep ."),
+    ("/run/systemd/journal.services/stdout", "journalctl -q -n 1 --namespace=services | grep ."),
     ("/run/systemd/notify", "systemd-notify STOPPING=1; systemctl is-active etcd | grep -v ^active"),
     (
         "/run/systemd/io.systemd.ManagedOOM",
@@ -250,7 +253,7 @@ fn every_route_of_the_machine_api_checks_the_role(place: &Place, machine: &Machi
             readable.extend(response.starts_with("200").then_some(path));
         }
     }
-    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /metrics /v1/backup-status /v1/disk /v1/trash /v1/images /v1/images/builder /v1/alerts /fleet/v1/secrets";
+    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /v1/targets /metrics /v1/backup-status /v1/disk /v1/trash /v1/images /v1/images/builder /v1/alerts /fleet/v1/secrets";
     assert_eq!(BTreeSet::from_iter(readable), expected.split(' ').map(str::to_owned).collect());
     assert!(ask(&operator, "GET", "/v1/files/%2Fvar%2Flib%2Fproa%2Fkey").contains(key));
     // Not even while the other ports accept clients without a key.

@@ -17,10 +17,18 @@ const TOKENS: &[&str] = &[
 const INTEGERS: [u32; 8] = [0, 1, 4, 0x80, 0xffff, 0x7fff_ffff, 0x8000_0000, u32::MAX];
 
 /// A SplitMix64 generator.
-struct Mutator(u64);
+pub struct Random(u64);
 
-impl Mutator {
-    fn below(&mut self, limit: usize) -> usize {
+impl Random {
+    /// A generator with the seed in `PROA_SEED`, or else a new one. It prints the seed.
+    pub fn seeded() -> Self {
+        let seed = variable("PROA_SEED").unwrap_or_else(|| RandomState::new().hash_one(0));
+        println!("PROA_SEED={seed}");
+        Self(seed)
+    }
+
+    /// A number below `limit`.
+    pub fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -61,8 +69,8 @@ fn variable(name: &str) -> Option<u64> {
 /// # Panics
 /// If `accepts` panics, rejects a sample, or has the same outcome for all mutants.
 pub fn check_bytes(count: usize, samples: &[impl AsRef<[u8]>], accepts: impl Fn(&[u8]) -> bool) {
-    let seed = variable("PROA_SEED").unwrap_or_else(|| RandomState::new().hash_one(0));
-    println!("PROA_SEED={seed}");
+    let mut mutator = Random::seeded();
+    let seed = mutator.0;
     let run = |input: &[u8]| {
         catch_unwind(AssertUnwindSafe(|| accepts(input)))
             .unwrap_or_else(|_| panic!("PROA_SEED={seed} fails on b\"{}\"", input.escape_ascii()))
@@ -72,7 +80,7 @@ pub fn check_bytes(count: usize, samples: &[impl AsRef<[u8]>], accepts: impl Fn(
         assert!(run(sample), "the sample b\"{}\" is rejected", sample.escape_ascii());
     }
     let deadline = Instant::now() + Duration::from_secs(variable("PROA_MUTATION_S").unwrap_or(0));
-    let (mut mutator, mut total, mut accepted) = (Mutator(seed), 0, 0);
+    let (mut total, mut accepted) = (0, 0);
     while total < count || Instant::now() < deadline {
         let (mut input, donor) = (mutator.pick(&samples).to_vec(), mutator.pick(&samples));
         for _ in 0..mutator.pick(&[1, 1, 2, 4]) {

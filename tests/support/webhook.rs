@@ -11,6 +11,10 @@ use crate::namespaces::GATEWAY;
 
 /// The URL for alerts, whose path is a credential.
 pub const URL: &str = "http://10.99.0.254:9093/hook/t0ken";
+/// The URL of another receiver, which refuses its second request and asks for [`PAUSE`].
+pub const BUSY_URL: &str = "http://10.99.0.254:9093/busy";
+/// Longer than the pause after another failure.
+pub const PAUSE: Duration = Duration::from_secs(30);
 /// The URL for heartbeats.
 pub const HEARTBEAT: &str = "http://10.99.0.254:9093/ping";
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -20,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 pub struct Inbox {
     /// Each alert as `firing KIND SUBJECT` or `resolved KIND SUBJECT`.
     pub alerts: Vec<String>,
+    /// The time and the text of each request to [`BUSY_URL`].
+    pub busy: Vec<(Instant, String)>,
     /// The number of heartbeats.
     pub heartbeats: usize,
     /// The number of requests that are still to be refused.
@@ -79,6 +85,10 @@ fn respond(mut stream: &TcpStream, inbox: &Mutex<Inbox>) -> io::Result<()> {
             inbox.heartbeats += 1;
             200
         }
+        "POST /busy HTTP/1.1" => {
+            inbox.busy.push((Instant::now(), json["text"].to_string()));
+            if inbox.busy.len() == 2 { 429 } else { 200 }
+        }
         _ if inbox.refusals > 0 => {
             inbox.refusals -= 1;
             503
@@ -97,5 +107,6 @@ fn respond(mut stream: &TcpStream, inbox: &Mutex<Inbox>) -> io::Result<()> {
         }
         _ => 400,
     };
-    write!(stream, "HTTP/1.1 {status} \r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+    let pause = if status == 429 { format!("Retry-After: {}\r\n", PAUSE.as_secs()) } else { String::new() };
+    write!(stream, "HTTP/1.1 {status} \r\n{pause}Content-Length: 0\r\nConnection: close\r\n\r\n")
 }

@@ -7,6 +7,7 @@ use argh::{ArgsInfo, FromArgs};
 use http::Method;
 use proa_base::{percent::component, text::printable};
 use proa_fleet_model::exec::Frame;
+use proa_fleet_model::journal::without_colors;
 use proa_image_model::Listed;
 use proa_image_model::job::{Job, MAX_JOB_BYTES, Product};
 use proa_machine_client::wire;
@@ -193,16 +194,4 @@ pub async fn send(
             }
         }
     }
-}
-
-/// Removes the escape sequences with which compilers and package managers format their output.
-pub fn without_colors(line: &str) -> String {
-    let mut parts = line.split("\x1b[");
-    let first = parts.next().unwrap_or_default();
-    [first]
-        .into_iter()
-        .chain(
-            parts.map(|it| it.split_once(|it: char| it.is_ascii_alphabetic()).map_or("", |(_, rest)| rest)),
-        )
-        .collect()
 }

@@ -1,31 +1,20 @@
 //! `fleetctl logs` and `events`: the journals of current and earlier replicas, from all machines.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+mod follow;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use argh::{ArgsInfo, FromArgs};
-use futures_util::{StreamExt, stream::FuturesUnordered};
-use http::StatusCode;
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use proa_backup_model::time::{parse_absolute, parse_duration_s};
+use proa_base::known::{Gap, Partial};
 use proa_base::{text::printable, utc};
-use proa_fleet_model::journal::{Entry, MAX_LINES};
+use proa_fleet_model::journal::{Absent, Entry, MAX_LINES, Query};
 use proa_fleet_model::service::name::Name;
-use proa_fleet_model::service::observation::Health;
-use proa_fleet_model::service::records::Phase;
 use proa_fleet_model::service::status::ServiceStatus;
 use proa_fleet_model::unit_name::UnitName;
-use proa_machine_client::observe::gather;
-use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::{Error, Remote, Selection, journal::take_lines, lists, message, project, remote};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// systemd's entries count towards journalctl's limit, so `--tail` asks for this many more.
-const EXTRA_LINES: u32 = 100;
-/// The services in one query, which keeps its URL short.
-const SERVICES_PER_QUERY: usize = 30;
+use super::history::{self, Gaps};
+use super::{Error, Remote, Selection, lists, message, project, remote};
 
 /// Print the output of services, including that of their earlier replicas.
 #[derive(FromArgs, ArgsInfo, Debug)]
@@ -41,8 +30,11 @@ pub struct Logs {
     #[argh(option, from_str_fn(time))]
     until: Option<u64>,
     /// number of recent lines of each service, or all (default all)
-    #[argh(option, short = 'n', default = "MAX_LINES", from_str_fn(tail))]
-    tail: u32,
+    #[argh(option, short = 'n', default = "Tail(None)", from_str_fn(tail))]
+    tail: Tail,
+    /// only lines that contain this text, in any case
+    #[argh(option, arg_name = "text", default = "String::new()")]
+    grep: String,
     /// print the time of each line, in UTC
     #[argh(switch, short = 't')]
     timestamps: bool,
@@ -93,9 +85,16 @@ pub fn time(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected an age such as 30m, or a time such as 2027-01-31T12:00:00Z".into())
 }
 
-fn tail(text: &str) -> Result<u32, String> {
-    let lines = if text == "all" { Some(MAX_LINES) } else { text.parse().ok() };
-    lines.filter(|it| *it <= MAX_LINES).ok_or_else(|| format!("expected all, or a number up to {MAX_LINES}"))
+/// The value of `--tail`; `None` for all lines.
+#[derive(Clone, Copy, Debug)]
+struct Tail(Option<u32>);
+
+fn tail(text: &str) -> Result<Tail, String> {
+    match text.parse() {
+        _ if text == "all" => Ok(Tail(None)),
+        Ok(count @ ..=MAX_LINES) => Ok(Tail(Some(count))),
+        Ok(_) | Err(_) => Err(format!("expected all, or a number up to {MAX_LINES}")),
+    }
 }
 
 fn timestamp(unix_us: u64) -> String {
@@ -118,11 +117,12 @@ struct Reader<'a> {
     wants_events: bool,
     since: Option<u64>,
     until: Option<u64>,
-    tail: u32,
+    tail: Option<u32>,
+    search: &'a str,
 }
 
 pub async fn logs(remote: &Remote, selection: &Selection, args: &Logs) -> Result<u8, Error> {
-    let Logs { since, until, tail, .. } = *args;
+    let Logs { since, until, tail: Tail(tail), .. } = *args;
     let reader = Reader {
         remote,
         project: project::name(selection)?,
@@ -131,6 +131,7 @@ pub async fn logs(remote: &Remote, selection: &Selection, args: &Logs) -> Result
         since,
         until,
         tail,
+        search: &args.grep,
     };
     if reader.project.is_none() && args.names.is_empty() {
         return Err(message("specify a service or a stack, or run this in a Compose project's directory"));
@@ -138,17 +139,14 @@ pub async fn logs(remote: &Remote, selection: &Selection, args: &Logs) -> Result
     let print = |entry: &Entry| {
         let prefix = if args.no_log_prefix { String::new() } else { format!("{} | ", entry.unit.stem()) };
         let time = if args.timestamps { timestamp(entry.time_unix_us) + " " } else { String::new() };
-        println!(
-            "{prefix}{time}{}",
-            proa_base::text::printable_lines(&super::image::without_colors(&entry.message))
-        );
+        println!("{prefix}{time}{}", proa_base::text::printable_lines(&entry.message));
     };
     reader.run(args.follow && until.is_none(), print, |_| {}).await
 }
 
 pub async fn events(remote: &Remote, selection: &Selection, args: &Events) -> Result<u8, Error> {
     let (Events { since, until, .. }, project) = (args, project::name(selection)?);
-    let tail = if since.is_some() || until.is_some() { MAX_LINES } else { 0 };
+    let tail = (since.is_none() && until.is_none()).then_some(0);
     let reader = Reader {
         remote,
         project,
@@ -157,6 +155,7 @@ pub async fn events(remote: &Remote, selection: &Selection, args: &Events) -> Re
         since: *since,
         until: *until,
         tail,
+        search: "",
     };
     let print = |time_unix_us, service: &str, unit: Option<&UnitName>, text: &str| {
         match args.json {
@@ -192,32 +191,10 @@ pub async fn events(remote: &Remote, selection: &Selection, args: &Events) -> Re
     reader.run(until.is_none(), entry, compare).await
 }
 
-/// Passes each entry of a response to `sink`, until that returns `false`.
-async fn read_entries<F: Future<Output = bool>>(
-    mut body: Incoming,
-    mut sink: impl FnMut(Entry) -> F,
-) -> Result<(), hyper::Error> {
-    let mut pending = Vec::new();
-    while let Some(frame) = body.frame().await {
-        pending.extend_from_slice(&frame?.into_data().unwrap_or_default());
-        for entry in take_lines(&mut pending).split(|byte| *byte == b'\n').filter_map(Entry::parse) {
-            if !sink(entry).await {
-                return Ok(());
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn forward(body: Incoming, sender: mpsc::Sender<Entry>) -> Result<(), hyper::Error> {
-    read_entries(body, |entry| async { sender.send(entry).await.is_ok() }).await
-}
-
 impl Reader<'_> {
-    async fn services(&self) -> Result<Vec<ServiceStatus>, Error> {
-        let names =
-            Vec::from_iter(self.names.iter().map(|it| it.split('@').next().unwrap_or_default().to_owned()));
-        project::services(self.remote, self.project.as_ref(), &names).await
+    /// The names without the numbers of replicas.
+    fn words(&self) -> impl Iterator<Item = &str> {
+        self.names.iter().map(|it| it.split('@').next().unwrap_or_default())
     }
 
     fn selects(&self, entry: &Entry) -> bool {
@@ -229,7 +206,40 @@ impl Reader<'_> {
             replicas().any(|name| stems.clone().any(|it| part(it) == part(name)))
         };
         let is_other_replica = named(|it| it.split('@').next()) && !named(|it| Some(it));
-        !is_other_replica && entry.is_event == self.wants_events && !is_routine(entry)
+        let is_found = self.search.is_empty()
+            || Query { search: self.search.to_lowercase(), ..Query::default() }.matches(entry);
+        is_found && !is_other_replica && entry.is_event == self.wants_events && !is_routine(entry)
+    }
+
+    /// The services that the names select: those in the cluster, and the names of those that were removed.
+    async fn resolve(&self) -> Result<(Vec<ServiceStatus>, Absent), Error> {
+        let mut absent: Absent = match self.remote.json(http::Method::GET, "/fleet/v1/absent", None).await {
+            // Version 0.2 keeps no such records.
+            Err(remote::Error::Refused { status: http::StatusCode::NOT_FOUND, .. }) => Absent::default(),
+            result => result?,
+        };
+        let is_named = |word: &str, name: &Name, stack: &Name| {
+            let is_short = self.project.as_ref() == Some(stack) && name.as_str() == format!("{stack}-{word}");
+            is_short || [name.as_str(), stack.as_str()].contains(&word)
+        };
+        absent.services.retain(|name, stack| match self.names {
+            [] => self.project.as_ref().is_none_or(|it| it == stack),
+            _ => self.words().any(|word| is_named(word, name, stack)),
+        });
+        let mut current = Vec::new();
+        for word in self.words() {
+            let is_removed = absent.services.iter().any(|(name, stack)| is_named(word, name, stack));
+            if !is_removed || !project::find(self.remote, self.project.as_ref(), word).await?.is_empty() {
+                current.push(word.to_owned());
+            }
+        }
+        let is_only_removed = current.is_empty() && !self.names.is_empty();
+        let services = if is_only_removed {
+            Vec::new()
+        } else {
+            project::services(self.remote, self.project.as_ref(), &current).await?
+        };
+        Ok((services, absent))
     }
 
     async fn run(
@@ -238,167 +248,69 @@ impl Reader<'_> {
         print: impl Fn(&Entry),
         mut observe: impl FnMut(&[ServiceStatus]),
     ) -> Result<u8, Error> {
-        let services = self.services().await?;
-        if let Some(project) = self.project.as_ref().filter(|_| services.is_empty() && !follows) {
+        if self.until.is_some_and(|until| self.since > Some(until)) {
+            return Err(message("--since is later than --until"));
+        }
+        let Partial { value: (services, absent), gaps } = self.remote.or_stale(|| self.resolve()).await?;
+        if let Some(project) =
+            self.project.as_ref().filter(|_| services.is_empty() && absent.services.is_empty() && !follows)
+        {
             return Err(message(format!("the project {project} is not deployed; run fleetctl up")));
         }
         observe(&services);
-        let started_unix_us = now_unix_us();
-        let (mut entries, is_complete) = self.history(&services).await?;
-        // Each replica continues after its last entry. Machines' clocks differ, so those of others say nothing.
-        let mut positions =
-            BTreeMap::from_iter(entries.iter().map(|it| (it.unit.clone(), it.time_unix_us + 1)));
-        for replica in services.iter().flat_map(|it| &it.replicas).filter(|_| self.tail < MAX_LINES) {
-            positions.entry(replica.unit.clone()).or_insert(started_unix_us);
+        let (started_unix_us, mut gaps) =
+            (now_unix_us(), Gaps { failed: gaps.into_iter().collect(), ..Gaps::default() });
+        let needed = BTreeSet::from_iter(services.iter().flat_map(ServiceStatus::down_machines));
+        let down =
+            BTreeSet::from_iter(absent.machines.iter().map(String::as_str).chain(needed.iter().copied()));
+        for id in &down {
+            let all = if needed.contains(id) { &mut gaps.failed } else { &mut gaps.possible };
+            all.insert(Gap::new(format!("the journal of machine {id:.8}"), "it is down"));
         }
-        entries.retain(|it| self.selects(it));
-        let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
-        let is_recent = |entry: &&Entry| {
-            let count = counts
-                .entry(
-                    services
-                        .iter()
-                        .map(|it| it.name.as_str())
-                        .find(|it| *it == entry.unit.prefix())
-                        .unwrap_or_default(),
-                )
-                .or_default();
-            *count += 1;
-            *count <= self.tail
-        };
-        Vec::from_iter(entries.iter().rev().filter(is_recent)).into_iter().rev().for_each(&print);
-        drop(entries);
-        if follows {
-            self.follow(services, positions, print, observe).await
-        } else {
-            Ok((!is_complete).into())
-        }
-    }
-
-    /// The entries of all machines, oldest first, and whether all have responded.
-    async fn history(&self, services: &[ServiceStatus]) -> Result<(Vec<Entry>, bool), Error> {
-        let bounds = [("since", self.since), ("until", self.until)]
-            .map(|(name, it)| it.map(|it| format!("&{name}-us={it}")));
-        let query = format!(
-            "output=json&lines={}{}",
-            MAX_LINES.min(self.tail + EXTRA_LINES),
-            String::from_iter(bounds.into_iter().flatten())
+        let machines = Vec::from_iter(
+            self.remote
+                .machines()
+                .await?
+                .into_iter()
+                .map(|it| it.id)
+                .filter(|it| !down.contains(it.as_str())),
         );
-        let read = async |machine: &str| {
-            let mut entries = Vec::new();
-            for group in services.chunks(if self.tail < MAX_LINES { 1 } else { SERVICES_PER_QUERY }) {
-                let names = Vec::from_iter(group.iter().map(|it| it.name.as_str())).join(",");
-                let path = format!("/fleet/v1/machines/{machine}/journal?services={names}&{query}");
-                let body = match self.remote.download(&path).await {
-                    Err(remote::Error::Refused { status: StatusCode::GONE, .. }) => continue,
-                    response => response?.into_body(),
-                };
-                let collect = |entry| {
-                    entries.push(entry);
-                    std::future::ready(true)
-                };
-                read_entries(body, collect).await.map_err(message)?;
-            }
-            Ok::<_, Error>(entries)
+        let is_filtered = self.wants_events || self.names.iter().any(|it| it.contains('@'));
+        let query = Query {
+            services: services.iter().map(|it| it.name.clone()).chain(absent.services.into_keys()).collect(),
+            wants_events: self.wants_events,
+            // The machines do not know which lines this command omits.
+            tail: self.tail.filter(|it| *it == 0 || !is_filtered),
+            since_unix_us: self.since,
+            until_unix_us: self.until,
+            search: self.search.to_lowercase(),
         };
-        let down = BTreeSet::from_iter(services.iter().flat_map(ServiceStatus::down_machines));
-        let (mut machines, mut all, mut is_complete) =
-            (self.remote.machines().await?, Vec::new(), down.is_empty());
-        machines.retain(|it| !down.contains(it.id.as_str()));
-        for (machine, result) in
-            machines.iter().zip(gather(machines.iter().map(|it| read(&it.id)).collect()).await)
-        {
-            match result {
-                Ok(entries) => all.extend(entries),
-                Err(error) => {
-                    eprintln!(
-                        "WARNING: cannot read the journal of machine {:.8}: {}",
-                        machine.id,
-                        printable(&error.to_string())
-                    );
-                    is_complete = false;
+        let (mut positions, mut recent) = (BTreeMap::new(), BTreeMap::<String, VecDeque<Entry>>::new());
+        let take = |entry: Entry| {
+            // Each replica continues after its last entry. Machines' clocks differ, so those of others say nothing.
+            positions.extend(follows.then(|| (entry.unit.clone(), follow::position(&entry))));
+            match self.tail {
+                _ if !self.selects(&entry) => {}
+                None => print(&entry),
+                Some(count) => {
+                    let own = recent.entry(entry.unit.prefix().to_owned()).or_default();
+                    own.push_back(entry);
+                    own.drain(..own.len().saturating_sub(count as usize));
                 }
             }
+        };
+        history::read(self.remote, &machines, &query, &mut gaps, take).await;
+        let mut recent = Vec::from_iter(recent.into_values().flatten());
+        recent.sort_by_key(|it| it.time_unix_us);
+        recent.iter().for_each(&print);
+        gaps.failed.iter().chain(&gaps.possible).for_each(|it| eprintln!("WARNING: {it}"));
+        if !follows {
+            return Ok((!gaps.failed.is_empty()).into());
         }
-        for id in down {
-            eprintln!("WARNING: cannot read the journal of machine {id:.8}, which is down");
+        for replica in services.iter().flat_map(|it| &it.replicas).filter(|_| self.tail.is_some()) {
+            positions.entry(replica.unit.clone()).or_insert((started_unix_us, 0));
         }
-        all.sort_by_key(|it| it.time_unix_us);
-        Ok((all, is_complete))
-    }
-
-    /// Starts to follow the journal of a replica, from `position` if some of it was read.
-    async fn open(
-        &self,
-        unit: UnitName,
-        position: Option<u64>,
-    ) -> (UnitName, Result<Incoming, remote::Error>) {
-        let since = position.or(self.since).unwrap_or(0);
-        let path = format!("journal?output=json&follow=1&lines={MAX_LINES}&since-us={since}");
-        let response = self.remote.text(unit.as_str(), &path).await;
-        (unit, response.map(http::Response::into_body))
-    }
-
-    async fn follow(
-        &self,
-        mut services: Vec<ServiceStatus>,
-        mut positions: BTreeMap<UnitName, u64>,
-        print: impl Fn(&Entry),
-        mut observe: impl FnMut(&[ServiceStatus]),
-    ) -> Result<u8, Error> {
-        let ((sender, mut entries), mut streams) =
-            (mpsc::channel::<Entry>(256), BTreeMap::<UnitName, JoinHandle<_>>::new());
-        let (mut removed, mut warned) = (Vec::new(), BTreeSet::new());
-        // A request to a machine that has just died hangs. It must delay neither other replicas nor the services.
-        let (mut requests, mut requested) = (FuturesUnordered::new(), BTreeSet::new());
-        loop {
-            let replicas = Vec::from_iter(services.iter().flat_map(|it| &it.replicas));
-            // A removed replica has had one more interval for its last lines.
-            removed.iter().filter_map(|unit| streams.remove(unit)).for_each(|stream| stream.abort());
-            removed =
-                streams.keys().filter(|unit| replicas.iter().all(|it| it.unit != **unit)).cloned().collect();
-            let started =
-                replicas.iter().filter(|it| it.phase >= Phase::Running || it.health != Health::Pending);
-            for unit in started.map(|it| &it.unit) {
-                if streams.get(unit).is_none_or(JoinHandle::is_finished) && requested.insert(unit.clone()) {
-                    requests.push(self.open(unit.clone(), positions.get(unit).copied()));
-                }
-            }
-            let receive = async {
-                loop {
-                    tokio::select! {
-                        Some(entry) = entries.recv() => {
-                            positions.insert(entry.unit.clone(), entry.time_unix_us + 1);
-                            if self.selects(&entry) {
-                                print(&entry);
-                            }
-                        }
-                        Some((unit, result)) = requests.next() => {
-                            requested.remove(&unit);
-                            match result {
-                                Ok(body) => drop(streams.insert(unit, tokio::spawn(forward(body, sender.clone())))),
-                                Err(error) if warned.insert(unit.clone()) => {
-                                    eprintln!("WARNING: {unit}: {}; retrying", printable(&error.to_string()));
-                                }
-                                Err(_) => {}
-                            }
-                        }
-                    }
-                }
-            };
-            let _ = tokio::time::timeout(POLL_INTERVAL, receive).await;
-            match self.services().await {
-                Ok(current) => services = current,
-                Err(
-                    error @ Error::Remote(remote::Error::Refused {
-                        status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
-                        ..
-                    }),
-                ) => return Err(error),
-                Err(_) => continue,
-            }
-            observe(&services);
-        }
+        self.follow(services, positions, print, observe).await
     }
 }
 

@@ -4,6 +4,7 @@ pub mod args;
 pub mod build;
 pub mod copy;
 mod down;
+mod history;
 pub mod image;
 pub mod journal;
 pub mod lifecycle;

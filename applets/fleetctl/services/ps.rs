@@ -1,9 +1,15 @@
 //! `fleetctl ps`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::history::soon;
 use argh::{ArgsInfo, FromArgs};
+use proa_base::known::{Gap, Partial};
 use proa_fleet_model::service::{
     observation::Health, records::Phase, status::ReplicaStatus, status::VersionStatus,
 };
+use proa_fleet_model::{service::status::ServiceStatus, usage::Usage};
+use proa_machine_client::observe::gather;
 use serde::Serialize;
 
 use super::lists::{self, Format};
@@ -76,6 +82,27 @@ fn other_image(history: &[VersionStatus], version: u32, current: u32) -> Option<
     image(version).filter(|it| Some(*it) != image(current)).map(lists::image)
 }
 
+/// The units that run on each machine of the services that responds.
+async fn running_units(
+    remote: &Remote,
+    services: &[ServiceStatus],
+    gaps: &mut Vec<Gap>,
+) -> BTreeMap<String, Vec<Usage>> {
+    let machines = BTreeSet::from_iter(services.iter().flat_map(|it| &it.replicas).map(|it| &it.machine));
+    let read = async |id: &String| {
+        let units =
+            soon(remote.json(http::Method::GET, &format!("/fleet/v1/machines/{id}/usage"), None)).await;
+        (format!("the replicas of machine {id:.8}"), units.map(|it| [(id.clone(), it)]))
+    };
+    let mut all = Partial::<BTreeMap<_, _>>::default();
+    gather(machines.into_iter().map(read).collect())
+        .await
+        .into_iter()
+        .for_each(|(what, it)| all.add(what, it));
+    gaps.extend(all.gaps);
+    all.value
+}
+
 pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8, Error> {
     let (project, mut rows) = (project::name(selection)?, Vec::new());
     let wanted = [&args.status[..], &args.filter].concat();
@@ -83,11 +110,13 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
         true => args.all || it.phase != Phase::Completed,
         false => wanted.iter().any(|status| has_status(it, status)),
     };
-    for service in project::services(remote, project.as_ref(), &args.names)
-        .await?
-        .iter()
-        .filter(|it| args.all || !it.one_off)
-    {
+    let Partial { value: services, mut gaps } =
+        remote.or_stale(|| project::services(remote, project.as_ref(), &args.names)).await?;
+    let running =
+        if gaps.is_empty() { None } else { Some(running_units(remote, &services, &mut gaps).await) };
+    gaps.iter().for_each(|it| eprintln!("WARNING: {it}"));
+    let code = (!gaps.is_empty()).into();
+    for service in services.iter().filter(|it| args.all || !it.one_off) {
         let short = project.as_ref().and_then(|it| {
             service.name.as_str().strip_prefix(&format!("{it}-")).filter(|_| *it == service.stack)
         });
@@ -95,7 +124,7 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
         let row = Row {
             service: name,
             image: lists::image(&service.image),
-            status: lists::state(service),
+            status: if running.is_some() { "unknown".to_owned() } else { lists::state(service) },
             ports,
             ..Row::default()
         };
@@ -107,8 +136,19 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
         for replica in service.replicas.iter().filter(is_listed) {
             let image = other_image(&service.history, replica.version, service.version);
             let image = image.unwrap_or(row.image.clone());
+            // A job never becomes healthy.
+            let is_working =
+                service.job && replica.health == Health::Starting && replica.summary() == "starting";
+            let summary = if is_working { "running" } else { replica.summary() };
+            let status = running.as_ref().map_or(summary, |all| match all.get(&replica.machine) {
+                Some(units) if units.iter().any(|it| it.unit == replica.unit.as_str()) => {
+                    "running, health unknown"
+                }
+                Some(_) => "not running",
+                None => "unknown",
+            });
             let (name, machine, status) =
-                (replica.unit.stem().to_owned(), replica.machine.clone(), replica.summary().to_owned());
+                (replica.unit.stem().to_owned(), replica.machine.clone(), status.to_owned());
             rows.push(Row { name, image, machine, status, restarts: replica.restarts, ..row.clone() });
         }
     }
@@ -117,7 +157,7 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
             Vec::from_iter(rows.iter().map(|it| if args.services { &it.service } else { &it.name }));
         names.dedup();
         names.iter().filter(|it| !it.is_empty()).for_each(|it| println!("{it}"));
-        return Ok(0);
+        return Ok(code);
     }
     let header = ["NAME", "SERVICE", "IMAGE", "MACHINE", "STATUS", "RESTARTS", "PORTS"];
     lists::print(Format { json: args.format, no_legend: false }, header, &rows, |it| {
@@ -132,7 +172,7 @@ pub async fn run(remote: &Remote, selection: &Selection, args: &Ps) -> Result<u8
             ports,
         ]
     });
-    Ok(0)
+    Ok(code)
 }
 
 #[cfg(test)]

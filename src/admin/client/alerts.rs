@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proa_admin_model::alerts::{SECRET, State, Target};
+use proa_admin_model::alerts::{SECRET, Silence, State, Target};
 use proa_admin_model::routes;
 use proa_base::secret::SecretBytes;
 use proa_machine_api::inventory::{Machine, replicas};
@@ -62,11 +62,23 @@ pub async fn state(cluster: &Cluster) -> Result<(Machine, State)> {
     Ok((machine, state))
 }
 
+/// Begins or replaces a silence. It needs no quorum.
+///
+/// # Errors
+/// The machine that sends has not taken it.
+pub async fn silence(cluster: &Cluster, silence: Silence) -> Result {
+    let (machine, _) = state(cluster).await?;
+    cluster.on(&machine).call(routes::SILENCE, "", &silence).await
+}
+
 /// Waits until the sender uses `target`. It reads the secret every few seconds, so after a timeout it still will.
 pub async fn wait_until_applied(cluster: &Cluster, target: &Target) {
-    let want = target.origins();
+    let (want, ids) = (target.origins(), Vec::from_iter(target.webhooks().map(|it| it.0)));
+    // Version 0.2 lists no receivers.
+    let is_applied =
+        |it: State| it.receivers.iter().all(|it| ids.contains(&it.id)) && [it.webhook, it.heartbeat] == want;
     let wait = async {
-        while !state(cluster).await.is_ok_and(|(_, it)| [it.webhook, it.heartbeat] == want) {
+        while !state(cluster).await.is_ok_and(|(_, it)| is_applied(it)) {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     };

@@ -3,29 +3,34 @@
 use std::collections::BTreeMap;
 
 use proa_admin_model::{doctor::Observation, logs::AuditEntry, routes};
+use proa_base::known::{Gap, Partial};
 use proa_machine_api::status::{Checks, reachable};
-use proa_machine_api::{Error, Result, context::Context, inventory::Machine};
+use proa_machine_api::{Code, Result, context::Context, inventory::Machine};
 use proa_machine_client::observe::{alive, all, gather};
 use proa_machine_client::{Cluster, now_unix_ms};
 use proa_transport::web::ask::{Place, ask};
 
 use crate::identity;
 
-/// The results of the probes on the machines that respond.
-pub async fn checks(cluster: &Cluster, machines: Vec<Machine>) -> BTreeMap<String, Checks> {
-    let results = gather(machines.iter().map(|it| cluster.on(it).get(routes::CHECKS, "")).collect()).await;
-    machines
-        .into_iter()
-        .zip(results)
-        .filter_map(|(machine, checks)| Some((machine.id, checks.ok()?)))
-        .collect()
+/// The results of the probes. An identity for some projects has none.
+pub async fn checks(cluster: &Cluster, machines: Vec<Machine>) -> Partial<BTreeMap<String, Checks>> {
+    let (results, mut all) = (
+        gather(machines.iter().map(|it| cluster.on(it).get(routes::CHECKS, "")).collect()).await,
+        Partial::default(),
+    );
+    for (machine, result) in
+        machines.into_iter().zip(results).filter(|it| !it.1.as_ref().is_err_and(|it| it.code == Code::Denied))
+    {
+        all.add(format!("the probes of {}", machine.name), result.map(|it| [(machine.id, it)]));
+    }
+    all
 }
 
 /// Everything that `proactl doctor` needs.
 ///
 /// # Errors
 /// No endpoint responds.
-pub async fn everything(cluster: &Cluster) -> Result<Observation> {
+pub async fn everything(cluster: &Cluster) -> Result<Partial<Observation>> {
     let machines = all(cluster).await?;
     // A machine whose own member is down still has a quorum, but cannot read the reboot lock.
     let connected = reachable(&machines).filter(|(_, status)| status.store.has_quorum);
@@ -38,9 +43,13 @@ pub async fn everything(cluster: &Cluster) -> Result<Observation> {
         }
         None => (None, None, Vec::new()),
     };
-    let checks = checks(cluster, alive(&machines)).await;
+    let Partial { value: checks, mut gaps } = checks(cluster, alive(&machines)).await;
+    gaps.extend(
+        view.is_none()
+            .then(|| Gap::new("the services, backups and updates", "no machine can read the store")),
+    );
     let identity_expiry_unix_s = cluster.identity().and_then(identity::expiry);
-    Ok(Observation {
+    let value = Observation {
         machines,
         checks,
         view,
@@ -48,17 +57,22 @@ pub async fn everything(cluster: &Cluster) -> Result<Observation> {
         images,
         identity_expiry_unix_s,
         now_unix_s: now_unix_ms() / 1000,
-    })
+    };
+    Ok(Partial { value, gaps })
 }
 
-/// The recent audit entries of some machines, oldest first, and the errors of those that did not respond.
-pub async fn audit_log(cluster: &Cluster, machines: &[Machine]) -> (Vec<AuditEntry>, Vec<Error>) {
-    let (mut entries, mut errors) = (Vec::new(), Vec::new());
-    for result in gather(machines.iter().map(|it| cluster.on(it).get(routes::AUDIT, "")).collect()).await {
-        result.map_or_else(|error| errors.push(error), |some| entries.extend(some));
-    }
-    entries.sort();
-    (entries, errors)
+/// The recent audit entries of some machines, oldest first.
+pub async fn audit_log(cluster: &Cluster, machines: &[Machine]) -> Partial<Vec<AuditEntry>> {
+    let (results, mut all) = (
+        gather(machines.iter().map(|it| cluster.on(it).get(routes::AUDIT, "")).collect()).await,
+        Partial::<Vec<_>>::default(),
+    );
+    machines
+        .iter()
+        .zip(results)
+        .for_each(|(machine, it)| all.add(format!("the audit log of {}", machine.name), it));
+    all.value.sort();
+    all
 }
 
 /// A URL of the context's store that accepts requests without an identity.

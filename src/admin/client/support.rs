@@ -22,7 +22,7 @@ const LOG_LINES: Option<u32> = Some(5000);
 /// # Errors
 /// The file exists or cannot be written. A machine that does not respond is noted in the archive.
 pub async fn write(cluster: &Cluster, machines: &[Machine], path: &Path) -> Result {
-    let observation = diagnosis::everything(cluster).await?;
+    let observation = diagnosis::everything(cluster).await?.value;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path).about(path.display())?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     let mut add = |name: &str, text: String| {

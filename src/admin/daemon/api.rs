@@ -95,6 +95,7 @@ async fn handle(
         HELLO(()) => status::hello(daemon).await,
         STATUS(()) => Limit::or_nothing(daemon, user).await.status(status::status(daemon).await),
         CHECKS(()) => Limit::of(daemon, user).await?.checks(checks::run(daemon).await),
+        TARGETS(()) => proa_admin_model::metrics::targets(&inventory::list(daemon).await),
         MACHINES(()) => inventory::list(daemon).await,
         CLUSTER(()) => {
             let view = view::read(daemon, query).await.about("the store is unavailable")?;
@@ -150,6 +151,10 @@ async fn handle(
         },
         ALERTS(()) => alerts::state(),
         TEST_ALERT(()) => alerts::test(daemon).await?,
+        SILENCE(silence) => {
+            *object = format!("{} until {} UTC", silence.pattern, proa_base::utc::utc(silence.until_unix_s));
+            alerts::share(alerts::state().ledger.with_silence(silence, proa_base::utc::now_unix_s())).await;
+        },
         SHARE_ALERTS(ledger) => alerts::share(ledger).await,
         REMOVE_MEMBER(()) => retire::remove_member(daemon, object).await?,
         FORGET(()) => retire::forget(daemon, object).await?,

@@ -42,6 +42,8 @@ async fn update() -> Result<Archive> {
     let mut archive: Archive = system::blocking(|| Ok(system::load(FILE).unwrap_or_default())).await?;
     let mut command =
         system::command(&["journalctl", "--output=json", "--all", "--output-fields=MESSAGE,_HOSTNAME"]);
+    // Only the daemons' journal.
+    command.arg("--namespace=");
     // Not `--after-cursor`, which may skip an entry if the one at the cursor is gone.
     command.args(archive.cursor.iter().map(|it| format!("--cursor={it}")));
     // journald sets the unit itself, so containers cannot forge an entry.

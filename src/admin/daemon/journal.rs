@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use proa_admin_model::logs::syslog;
 use proa_etcd_api::url::{self, Url};
+use proa_fleet_model::journal::NAMESPACE;
 use proa_machine_api::Result;
 use proa_machine_host::system;
 use proa_transport::tls::{ClientTls, Stream, TlsFiles};
@@ -16,7 +17,12 @@ use tokio::time::timeout;
 
 use crate::daemon::Daemon;
 
-const CURSOR_FILE: &str = "/var/lib/proa/log-cursor";
+/// Each journal's namespace, and the file of its cursor. Following both at once would skip an entry that is written
+/// after a later one of the other.
+const JOURNALS: [(&str, &str); 2] =
+    [("", "/var/lib/proa/log-cursor"), (NAMESPACE, "/var/lib/proa/service-log-cursor")];
+/// It is on the disk, because journald starts first, and would delete logs above its default size.
+const SIZE_FILE: &str = "/etc/systemd/journald@services.conf.d/size.conf";
 /// After a crash, the entries of at most this period are sent again.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -84,13 +90,39 @@ impl Connection {
     }
 }
 
-/// Forwards all entries. The journal is the buffer while the collector is down.
-pub async fn forward(daemon: Arc<Daemon>) {
+/// Applies `log-size`, and forwards all entries.
+pub async fn run(daemon: Arc<Daemon>) {
+    if let Err(error) = apply_size(daemon.settings.get("log-size")).await {
+        tracing::warn!("cannot apply log-size: {error}");
+    }
+    futures_util::future::join_all(JOURNALS.map(|it| forward(&daemon, it))).await;
+}
+
+async fn apply_size(size: &str) -> Result {
+    // journald would otherwise stop at 100 files of 128 MiB.
+    let text = if size.is_empty() {
+        String::new()
+    } else {
+        format!("[Journal]\nSystemMaxUse={size}\nSystemMaxFiles=100000\n")
+    };
+    if system::read(SIZE_FILE).trim() != text.trim() {
+        system::blocking(move || {
+            std::fs::create_dir_all(std::path::Path::new(SIZE_FILE).parent().expect("it is in a directory"))?;
+            Ok(proa_base::file::replace(SIZE_FILE.as_ref(), text.as_bytes())?)
+        })
+        .await?;
+        system::systemctl(&format!("try-restart systemd-journald@{NAMESPACE}.service")).await?;
+    }
+    Ok(())
+}
+
+/// The journal is the buffer while the collector is down.
+async fn forward(daemon: &Daemon, journal: (&str, &str)) {
     let target = daemon.settings.get("log-forward");
     let Some(collector) = Collector::parse(target) else { return };
-    let (mut cursor, mut last_error) = (system::load(CURSOR_FILE), String::new());
+    let (mut cursor, mut last_error) = (system::load(journal.1), String::new());
     loop {
-        if let Err(error) = forward_once(&daemon, &collector, &mut cursor).await {
+        if let Err(error) = forward_once(daemon, &collector, journal, &mut cursor).await {
             proa_metrics::add("proad_log_errors_total", "Failed connections to the log collector.", 1);
             if std::mem::replace(&mut last_error, error.to_string()) != error.message {
                 tracing::warn!("cannot forward logs to {target}, retrying: {error}");
@@ -100,9 +132,15 @@ pub async fn forward(daemon: Arc<Daemon>) {
     }
 }
 
-async fn forward_once(daemon: &Daemon, collector: &Collector, cursor: &mut Option<String>) -> Result {
+async fn forward_once(
+    daemon: &Daemon,
+    collector: &Collector,
+    (namespace, file): (&str, &str),
+    cursor: &mut Option<String>,
+) -> Result {
     let mut connection = timeout(NETWORK_TIMEOUT, collector.connect(daemon)).await??;
     let mut command = system::command(&["journalctl", "--output=json", "--all", "--follow", "--no-tail"]);
+    command.arg(format!("--namespace={namespace}"));
     command
         .args(cursor.iter().flat_map(|cursor| ["--boot=all".to_owned(), format!("--after-cursor={cursor}")]));
     let mut child = command.stderr(Stdio::null()).spawn()?;
@@ -114,7 +152,7 @@ async fn forward_once(daemon: &Daemon, collector: &Collector, cursor: &mut Optio
             () = connection.closed() => return Err("the collector closed the connection".into()),
             () = tokio::time::sleep_until(save_at.into()), if saved != *cursor => {
                 // Logs matter most when the disk is full or hung.
-                let _ = system::probe(system::save(CURSOR_FILE, cursor)).await;
+                let _ = system::probe(system::save(file, cursor)).await;
                 (saved, save_at) = (cursor.clone(), Instant::now() + CURSOR_INTERVAL);
             }
             line = lines.next_line() => {

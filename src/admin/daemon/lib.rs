@@ -31,9 +31,11 @@ mod retire;
 mod serve;
 pub mod settings;
 mod status;
+mod traffic;
 mod updates;
 mod usage;
 mod view;
+mod webhook;
 mod worker;
 
 pub use daemon::ETCD_FILE;

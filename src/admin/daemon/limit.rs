@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use proa_admin_model::{doctor::Observation, logs::AuditEntry, tenancy::limit_view};
+use proa_admin_model::{doctor::Observation, logs::AuditEntry, metrics::Owners, tenancy::limit_view};
 use proa_base::projects::Projects;
 use proa_fleet_model::cluster::Cluster;
 use proa_fleet_model::service::tenancy::{shows_service, shows_unit};
@@ -12,7 +12,7 @@ use proa_machine_api::{About, Result, status::Checks, status::Status, view::View
 use proa_machine_host::system::probe;
 use proa_transport::delegation::Principal;
 
-use crate::daemon::Daemon;
+use crate::{daemon::Daemon, traffic::Routes};
 
 /// The caller's projects, with the records that attribute things to them.
 pub struct Limit(Option<(Projects, Cluster)>);
@@ -36,6 +36,7 @@ impl Limit {
     pub fn status(&self, mut status: Status) -> Status {
         if let Some((projects, cluster)) = &self.0 {
             status.services.retain(|name, _| shows_service(cluster.catalog(), name, projects));
+            status.routes = self.routes(status.routes);
             // Doctor would report the store's snapshots, which only an operator can repair.
             (status.backups, status.backup_interval_s, status.backup_error) = Default::default();
         }
@@ -46,6 +47,14 @@ impl Limit {
         let Some((projects, cluster)) = &self.0 else { return checks };
         checks.crash_loops.retain(|unit, _| shows_unit(cluster.catalog(), unit, projects));
         Checks { crash_loops: checks.crash_loops, ..Checks::default() }
+    }
+
+    pub fn routes(&self, mut all: Routes) -> Routes {
+        if let Some((projects, cluster)) = &self.0 {
+            let owners = Owners::of(cluster.catalog());
+            all.retain(|url, _| owners.route(url).is_some_and(|it| projects.contains(it.project)));
+        }
+        all
     }
 
     pub fn view(&self, mut view: View) -> View {

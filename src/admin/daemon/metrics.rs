@@ -1,24 +1,54 @@
 //! The Prometheus metrics of the machine and of its daemons.
 
+use std::time::{Duration, Instant};
+
 use http::Method;
-use proa_admin_model::metrics;
+use proa_admin_model::metrics::{self, Owners};
+use proa_fleet_model::{cluster::Cluster, usage::Usage};
+use proa_fleet_registry::store::Place as Records;
 use proa_machine_api::{About, Code, Error, Result};
-use proa_machine_host::system::probe;
+use proa_machine_host::system::{lock, probe};
 use proa_metrics::set;
-use proa_network_client::PROXY_SOCKET;
 use proa_transport::delegation::Principal;
 use proa_transport::web::ask::{Place, ask};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
+use tokio::{io::AsyncReadExt, sync::Mutex};
 
+use crate::traffic::{Routes, ask_proxy};
 use crate::{checks::conntrack, daemon::Daemon, limit::Limit, status::status};
 
+const OWNERS_MIN_AGE: Duration = Duration::from_secs(10);
+const OWNERS_MAX_AGE: Duration = Duration::from_secs(300);
 const DAEMONS: [&str; 5] = ["fleetd", "locksmithd", "netd", "proad-worker", "update_engine"];
 
+/// The owners of these containers and routes. They are read again only if one is unknown, or after a while, so that
+/// scrapes do not load the store, and keep their labels without it.
+async fn owners(daemon: &Daemon, containers: &[Usage], routes: &Routes) -> Owners {
+    static KNOWN: Mutex<Option<(Instant, Owners)>> = Mutex::const_new(None);
+    let mut known = KNOWN.lock().await;
+    let is_fresh = |(time, it): &(Instant, Owners)| {
+        let is_complete = routes.keys().all(|url| it.route(url).is_some())
+            && containers.iter().all(|own| it.unit(&own.unit).is_some());
+        time.elapsed() < if is_complete { OWNERS_MAX_AGE } else { OWNERS_MIN_AGE }
+    };
+    if !known.as_ref().is_some_and(is_fresh) {
+        let read = probe(async {
+            Result::Ok(daemon.fleet()?.registry.read_together(&[Records::all("services")]).await?)
+        })
+        .await;
+        let current = read.ok().map(|it| Owners::of(Cluster::from_entries(it.entries).catalog()));
+        *known = current.or(known.take().map(|it| it.1)).map(|it| (Instant::now(), it));
+    }
+    known.as_ref().map(|it| it.1.clone()).unwrap_or_default()
+}
+
 pub async fn of_machine(daemon: &Daemon, user: &Principal) -> Result<String> {
+    let (limit, containers) = (Limit::of(daemon, user).await?, crate::usage::containers(daemon).await);
+    crate::usage::sample_traffic(daemon).await;
+    let routes = lock(&daemon.sampler).traffic.totals.clone();
+    let owners = owners(daemon, &containers, &routes).await;
+    let workloads = metrics::workloads(&limit.containers(containers), &limit.routes(routes), &owners);
     if user.projects.is_some() {
-        let containers = Limit::of(daemon, user).await?.containers(crate::usage::containers(daemon).await);
-        return Ok(metrics::machine(&containers, ""));
+        return Ok(workloads);
     }
     let status = status(daemon).await;
     let ratio = |percent: u8| f64::from(percent) / 100.0;
@@ -40,19 +70,12 @@ pub async fn of_machine(daemon: &Daemon, user: &Principal) -> Result<String> {
     );
     let newest = status.backups.last().map_or(0, |backup| backup.created_unix_s);
     set("proa_backup_timestamp_seconds", "Time of the newest backup on this machine.", newest as f64);
-    let containers = crate::usage::containers(daemon).await;
     // The worker's own counters are the machine's too. Those of its process would repeat proad's names.
     let worker = String::from_utf8_lossy(&read_socket("proad-worker").await.unwrap_or_default()).into_owned();
     Ok(proa_metrics::render()
         + &String::from_iter(worker.split_inclusive('\n').filter(|line| line.contains("proad_")))
-        + &metrics::machine(&containers, &probe(proxy_statistics()).await.unwrap_or_default()))
-}
-
-async fn proxy_statistics() -> Result<String> {
-    let (mut socket, mut text) = (UnixStream::connect(PROXY_SOCKET).await?, String::new());
-    socket.write_all(b"show stat\n").await?;
-    socket.read_to_string(&mut text).await?;
-    Ok(text)
+        + &workloads
+        + &metrics::proxy(&ask_proxy("show stat").await.unwrap_or_default()))
 }
 
 pub async fn of_daemon(daemon: &Daemon, user: &Principal, name: &str) -> Result<Vec<u8>> {

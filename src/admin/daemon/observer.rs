@@ -38,7 +38,7 @@ pub async fn recent(daemon: &Daemon) -> Result<Arc<Observation>> {
     let machines = observe::all(&cluster).await?;
     let (checks, probed) = match cache.as_ref().filter(|it| it.probed.elapsed() < max_age(it) * PROBE_RATIO) {
         Some(cached) => (cached.observation.checks.clone(), cached.probed),
-        None => (diagnosis::checks(&cluster, observe::alive(&machines)).await, Instant::now()),
+        None => (diagnosis::checks(&cluster, observe::alive(&machines)).await.value, Instant::now()),
     };
     let mut observation =
         Observation { machines, checks, now_unix_s: now_unix_s(), ..Observation::default() };

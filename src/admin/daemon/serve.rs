@@ -50,7 +50,7 @@ pub async fn run(settings: Settings, programs: &'static [&'static Program]) -> R
     tokio::spawn(usage::sample(Arc::clone(&daemon)));
     tokio::spawn(updates::replicate(Arc::clone(&daemon)));
     tokio::spawn(crate::feed::run(Arc::clone(&daemon)));
-    tokio::spawn(journal::forward(Arc::clone(&daemon)));
+    tokio::spawn(journal::run(Arc::clone(&daemon)));
     tokio::spawn(audit::preserve());
     tokio::spawn(crate::alerts::run(Arc::clone(&daemon)));
     tokio::spawn(crate::encryption::run(Arc::clone(&daemon)));

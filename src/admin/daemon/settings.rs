@@ -33,6 +33,12 @@ pub const PROGRAM: Program = Program {
         ),
         setting("build-timeout", "1h", "time after which the build of an image is stopped", timeout),
         setting(
+            "log-size",
+            "",
+            "disk space for the logs of services, such as 500M or 20G (default: 10% of /var, at most 4G)",
+            size,
+        ),
+        setting(
             "log-forward",
             "",
             "syslog collector for the journal: udp://HOST:PORT, tcp://HOST:PORT or tls://HOST:PORT",
@@ -59,6 +65,17 @@ fn interval(value: &str) -> Result<(), String> {
 fn timeout(value: &str) -> Result<(), String> {
     let is_valid = duration::parse(value).is_ok_and(|it| (1..=86_400).contains(&it.as_secs()));
     is_valid.then_some(()).ok_or("expected a duration from 1s to 24h".into())
+}
+
+fn size(value: &str) -> Result<(), String> {
+    let at_least = |unit, minimum| {
+        value.strip_suffix(unit).is_some_and(|it| {
+            it.bytes().all(|it| it.is_ascii_digit()) && it.parse::<u32>().is_ok_and(|it| it >= minimum)
+        })
+    };
+    (value.is_empty() || at_least('M', 32) || at_least('G', 1))
+        .then_some(())
+        .ok_or("expected a size of at least 32M, such as 20G".into())
 }
 
 fn collector(value: &str) -> Result<(), String> {

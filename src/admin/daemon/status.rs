@@ -79,6 +79,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         usage: sampler.usage(),
         history: sampler.history.iter().copied().collect(),
         services: sampler.services.clone(),
+        routes: sampler.traffic.recent(),
         problems,
         store: Store {
             has_quorum: registration.is_ok(),

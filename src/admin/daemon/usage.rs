@@ -21,6 +21,7 @@ pub struct Sampler {
     /// [`proa_machine_api::status::Status::services`].
     pub services: BTreeMap<String, [u64; 2]>,
     containers: Vec<ContainerUsage>,
+    pub traffic: crate::traffic::Meter,
 }
 
 impl Sampler {
@@ -79,11 +80,22 @@ pub async fn containers(daemon: &Daemon) -> Vec<ContainerUsage> {
         .unwrap_or_default()
 }
 
+pub async fn sample_traffic(daemon: &Daemon) {
+    // Readings must be added in their order, or the earlier one would look like a restart of the proxy.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    if let Some(reading) = crate::traffic::read().await {
+        lock(&daemon.sampler).traffic.add(reading);
+    }
+}
+
 pub async fn sample(daemon: Arc<Daemon>) {
     loop {
         lock(&daemon.sampler).sample();
         let containers = containers(&daemon).await;
         lock(&daemon.sampler).sample_services(containers);
+        lock(&daemon.sampler).traffic.begin_interval();
+        sample_traffic(&daemon).await;
         tokio::time::sleep(Duration::from_secs(SAMPLE_INTERVAL_S)).await;
     }
 }

@@ -27,6 +27,7 @@ use proa_base::ids::MachineId;
 use proa_etcd_client::Error as StoreError;
 use proa_fleet_client::{EXIT_STATUS, OPEN, OWN_CLIENT};
 use proa_fleet_model::api::{self, ApiError, Existing, Put, from_json, judge_put, judge_restart};
+use proa_fleet_model::journal::ALLOW_STALE;
 use proa_fleet_model::registry::{CordonRecord, DesiredState, Key, MetadataRecord};
 use proa_fleet_model::service::commands::check_unmanaged;
 use proa_fleet_model::service::records::Phase;
@@ -63,19 +64,27 @@ pub struct Api {
     lists: lists::Lists,
     /// When the original's clients asked units that were launched to stop.
     lowered: Mutex<BTreeMap<String, Instant>>,
+    /// The same API on [`Store::stale`], for the reads that help in an outage.
+    stale: Option<Box<Api>>,
 }
 
 impl Api {
     /// The API of one machine.
-    pub fn new(store: Store, config: Arc<Config>) -> Self {
-        Self {
-            store,
-            config,
-            children: Slots::default(),
-            mirror: Cache::default(),
-            lists: lists::Lists::default(),
-            lowered: Mutex::default(),
-        }
+    pub fn new(store: Store, stale: Store, config: Arc<Config>) -> Self {
+        let children = Slots::default();
+        let new = |store, stale| {
+            let (mirror, lists, lowered) = Default::default();
+            Self {
+                store,
+                config: Arc::clone(&config),
+                children: children.clone(),
+                mirror,
+                lists,
+                lowered,
+                stale,
+            }
+        };
+        new(store, Some(Box::new(new(stale, None))))
     }
 
     /// Answers one request.
@@ -99,11 +108,19 @@ impl Api {
     }
 
     async fn dispatch(&self, request: Request<Incoming>) -> Result<Response<Body>, ApiError> {
+        let route = route(request.method(), request.uri().path(), request.uri().query())?;
+        let api = self
+            .stale
+            .as_deref()
+            .filter(|_| route.may_be_stale(request.headers().contains_key(ALLOW_STALE.0)));
+        api.unwrap_or(self).handle(route, request).await
+    }
+
+    async fn handle(&self, route: Route, request: Request<Incoming>) -> Result<Response<Body>, ApiError> {
         let uri = request.uri();
         let is_own =
             request.headers().get(OWN_CLIENT.0).is_some_and(|name| name.as_bytes().starts_with(b"proa-"));
         let is_forwarded = request.headers().contains_key(FORWARDED);
-        let route = route(request.method(), uri.path(), uri.query())?;
         let user = User::of(&request);
         user.admit(request.method(), uri.path())?;
         let filter = self.authorize(&user, &route).await;
@@ -133,12 +150,16 @@ impl Api {
             }
             Route::Exec(name) => user.change("exec", name.as_str(), self.exec(&name, request)).await,
             Route::Service(route) => self.services((&user, &filter), route, request).await,
-            Route::MachineJournal(machine, ..) | Route::MachineUsage(machine)
+            Route::MachineJournal(machine, ..)
+            | Route::MachineLog(machine, _)
+            | Route::MachineUsage(machine)
                 if machine != self.config.machine_id =>
             {
                 self.forward_to_machine(machine, request.map(drop)).await
             }
             Route::MachineJournal(_, services, wanted) => self.journal_of(&services, wanted, &request).await,
+            Route::MachineLog(_, query) => self.log_of(query, &request).await,
+            Route::Absent => self.absent(&filter).await,
             Route::MachineUsage(_) => {
                 let mut all = proa_fleet_registry::usage::read(&self.config.units_directory);
                 all.retain(|it| filter.shows_unit(&it.unit));

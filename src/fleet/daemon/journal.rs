@@ -47,6 +47,17 @@ pub struct Request {
     pub until_unix_us: Option<u64>,
     /// Whether entries have only the [`VIEWER_FIELDS`].
     pub is_for_viewer: bool,
+    /// The only writer that is wanted.
+    pub writer: Option<Writer>,
+}
+
+/// Who writes an entry about a unit. For a replica each has a journal, and following both can skip entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writer {
+    /// The unit's processes.
+    Unit,
+    /// The service manager.
+    Systemd,
 }
 
 /// Whose units: the system's or the user's.
@@ -95,11 +106,17 @@ fn read<P: Send + 'static>(
         Scope::System => "--unit",
         Scope::User => "--user-unit",
     };
+    // With a count and a time, a follower that finds no entry at first skips all but the last of the next batch.
+    let is_whole = request.follow && request.since_unix_us.is_some() && request.lines == MAX_LINES;
     command
         .arg("--no-pager")
-        .arg(format!("--lines={}", request.lines))
+        .arg(if is_whole { "--no-tail".to_owned() } else { format!("--lines={}", request.lines) })
         .arg(format!("--output={}", request.output));
-    command.args(patterns.iter().map(|pattern| format!("{field}={pattern}")));
+    match (request.writer, scope, patterns) {
+        (Some(Writer::Unit), Scope::System, [unit]) => command.arg(format!("_SYSTEMD_UNIT={unit}")),
+        (Some(Writer::Systemd), Scope::System, [unit]) => command.args(["_PID=1", &format!("UNIT={unit}")]),
+        _ => command.args(patterns.iter().map(|pattern| format!("{field}={pattern}"))),
+    };
     for (name, time_us) in [("since", request.since_unix_us), ("until", request.until_unix_us)] {
         command.args(time_us.map(|it| format!("--{name}=@{}.{:06}", it / 1_000_000, it % 1_000_000)));
     }
@@ -127,11 +144,16 @@ pub async fn status(unit: &UnitName, scope: Scope) -> io::Result<(i32, Vec<u8>)>
     if scope == Scope::User {
         command.arg("--user");
     }
-    command.args(["status", "--no-pager", "--full", "--"]).arg(unit.as_str());
+    command.args(["status", "--no-pager", "--full", "--lines=0", "--"]).arg(unit.as_str());
     let (mut child, output) = spawn(command, "systemctl")?;
+    // systemctl would read only the daemons' journal.
+    let mut command = Command::new("journalctl");
+    let field = if scope == Scope::User { "--user-unit" } else { "--unit" };
+    command.args(["--quiet", "--boot", "--lines=10", &format!("{field}={unit}")]);
+    let (_reader, log) = spawn(command, "journalctl")?;
     let run = async {
         let mut text = Vec::new();
-        output.take(MAX_STATUS_BYTES).read_to_end(&mut text).await?;
+        output.chain(&b"\n"[..]).chain(log).take(MAX_STATUS_BYTES).read_to_end(&mut text).await?;
         Ok::<_, io::Error>((exit_code(child.wait().await?), text))
     };
     tokio::time::timeout(STATUS_TIMEOUT, run).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?

@@ -47,6 +47,7 @@ mod route;
 mod schedule;
 mod secret_files;
 mod serve;
+mod service_log;
 pub mod simulation;
 mod suspicion;
 mod systemd;

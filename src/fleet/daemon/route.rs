@@ -5,6 +5,7 @@ mod services;
 use http::{Method, StatusCode};
 use proa_base::ids::MachineId;
 use proa_fleet_client::decode;
+use proa_fleet_model::journal::Query as LogQuery;
 use proa_fleet_model::{
     api::ApiError,
     lookup::{Files, MAX_BATCH_UNITS},
@@ -12,12 +13,16 @@ use proa_fleet_model::{
     unit_name::UnitName,
 };
 
-use crate::journal::{MAX_LINES, Output, Request};
+use crate::journal::{MAX_LINES, Output, Request, Writer};
 pub use services::ServiceRoute;
 
 /// What a request asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
+    /// The log of some services on one machine.
+    MachineLog(MachineId, LogQuery),
+    /// The services and machines that are gone.
+    Absent,
     /// `GET /units`, with a page token.
     Units(Option<String>),
     /// `GET /units?all=true`: one page, with summaries instead of files.
@@ -134,6 +139,10 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
         (["machines"], &Method::GET) => Ok(Route::Machines(only_token(&query)?)),
         (["machines"], &Method::PATCH) => Ok(Route::PatchMachines),
         (["machines", id, "journal"], &Method::GET) => machine_journal(machine(id)?, query),
+        (["machines", id, "log"], &Method::GET) => {
+            Ok(Route::MachineLog(machine(id)?, LogQuery::parse(&query).map_err(bad)?))
+        }
+        (["absent"], &Method::GET) => Ok(Route::Absent),
         (["machines", id, "usage"], &Method::GET) => Ok(Route::MachineUsage(machine(id)?)),
         (["moves"], &Method::GET) => Ok(Route::Moves),
         (["moves", name], &Method::GET) => Ok(Route::Move(unit(name)?)),
@@ -150,6 +159,20 @@ pub fn route(method: &Method, path: &str, query: Option<&str>) -> Result<Route, 
             Err(refuse(StatusCode::METHOD_NOT_ALLOWED, &format!("method {method} is not allowed on {path}")))
         }
         _ => Err(refuse(StatusCode::NOT_FOUND, &format!("no such path: {path}"))),
+    }
+}
+
+impl Route {
+    /// Whether old records may serve it. A log needs only the owners of names, which do not change.
+    pub fn may_be_stale(&self, is_allowed: bool) -> bool {
+        match self {
+            Self::MachineLog(..) => true,
+            Self::AllMachines
+            | Self::MachineUsage(_)
+            | Self::Absent
+            | Self::Service(ServiceRoute::List(_)) => is_allowed,
+            _ => false,
+        }
     }
 }
 
@@ -181,7 +204,7 @@ fn machine_journal(machine: MachineId, mut query: Query) -> Result<Route, ApiErr
     let names = get(&query, "services").unwrap_or_default().split(',').map(str::parse::<Name>);
     let names = names.collect::<Result<_, _>>().map_err(|error| bad(format!("services: {error}")))?;
     query.retain(|(key, _)| key != "services");
-    Ok(Route::MachineJournal(machine, names, journal(&query)?))
+    Ok(Route::MachineJournal(machine, names, Request { writer: None, ..journal(&query)? }))
 }
 
 type Query = Vec<(String, String)>;
@@ -256,6 +279,7 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
         since_unix_us: None,
         until_unix_us: None,
         is_for_viewer: true,
+        writer: None,
     };
     for (key, value) in query {
         match key.as_str() {
@@ -269,6 +293,11 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
                 _ => return Err(bad(format!("follow {value:?}: expected 1 or 0"))),
             },
             "output" => request.output = value.parse().map_err(|error| bad(format!("{error}")))?,
+            "writer" => match value.as_str() {
+                "unit" => request.writer = Some(Writer::Unit),
+                "systemd" => request.writer = Some(Writer::Systemd),
+                _ => return Err(bad(format!("writer {value:?}: expected unit or systemd"))),
+            },
             "since-us" | "until-us" => {
                 let time_us = value
                     .parse()
@@ -278,7 +307,7 @@ fn journal(query: &Query) -> Result<Request, ApiError> {
             }
             _ => {
                 return Err(bad(format!(
-                    "unknown parameter {key:?}; expected lines, follow, output, since-us or until-us"
+                    "unknown parameter {key:?}; expected lines, follow, output, writer, since-us or until-us"
                 )));
             }
         }
@@ -358,6 +387,7 @@ mod tests {
             since_unix_us: None,
             until_unix_us: None,
             is_for_viewer: true,
+            writer: None,
         };
         let cases = [
             ("", Ok(request(10, false, "short"))),
@@ -366,6 +396,8 @@ mod tests {
             ("lines=-1", Err(400)),
             ("output=-f", Err(400)),
             ("since=1", Err(400)),
+            ("writer=unit", Ok(Request { writer: Some(Writer::Unit), ..request(10, false, "short") })),
+            ("writer=kernel", Err(400)),
             ("since-us=yesterday", Err(400)),
             ("since-us=7", Ok(Request { since_unix_us: Some(7), ..request(10, false, "short") })),
         ];

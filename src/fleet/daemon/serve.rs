@@ -65,7 +65,8 @@ pub async fn run(config: Config) -> Result<(), Failed> {
     let listeners = listen(&config).await?;
 
     let mut tasks = JoinSet::new();
-    let api = Arc::new(Api::new(store.clone(), Arc::clone(&config)));
+    // Without a quorum, the failures of other requests would turn a shared client to members that are down.
+    let api = Arc::new(Api::new(store.clone(), Store::of(&config)?.stale(), Arc::clone(&config)));
     let tls = config.pass.as_ref().map(Door::of).transpose()?.map(Door::with_projects).map(ServerTls::from);
     let stop = watch::Sender::new(());
     for listener in listeners {

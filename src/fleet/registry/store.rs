@@ -23,6 +23,8 @@ pub struct Store {
     client: Client,
     /// What stands in the store in place of the model's [`PREFIX`].
     prefix: String,
+    /// Whether reads are serializable instead of linearizable.
+    is_stale: bool,
 }
 
 /// Everything under one prefix, as of one revision.
@@ -93,7 +95,7 @@ impl Store {
         // A machine whose own member is down is no lost machine.
         let client = client.falling_back();
         let slash = if prefix.ends_with('/') { "" } else { "/" };
-        Ok(Self { client, prefix: format!("{prefix}{slash}") })
+        Ok(Self { client, prefix: format!("{prefix}{slash}"), is_stale: false })
     }
 
     /// The client below, for what is not the registry's.
@@ -103,7 +105,14 @@ impl Store {
 
     /// A key space of this cluster outside its registry: `parent`, followed by the registry's prefix.
     pub fn under(&self, parent: &str) -> Self {
-        Self { client: self.client.clone(), prefix: format!("{parent}{}", self.prefix) }
+        Self { prefix: format!("{parent}{}", self.prefix), ..self.clone() }
+    }
+
+    /// The same registry, whose [`Self::read_together`], [`Self::read_at`] and [`Self::keys`] need no quorum, and may
+    /// return old records.
+    #[must_use]
+    pub fn stale(&self) -> Self {
+        Self { is_stale: true, ..self.clone() }
     }
 
     /// Lists the keys under a prefix, without their values.
@@ -111,7 +120,8 @@ impl Store {
     /// # Errors
     /// See [`Store::get`].
     pub async fn keys(&self, prefix: &str) -> Result<BTreeSet<String>, Error> {
-        let request = RangeRequest { keys_only: true, ..txn::under(self.outward(prefix)) };
+        let request =
+            RangeRequest { keys_only: true, serializable: self.is_stale, ..txn::under(self.outward(prefix)) };
         Ok(self.client.range(request).await?.kvs.iter().map(|kv| inward(&self.prefix, &kv.key)).collect())
     }
 
@@ -155,7 +165,9 @@ impl Store {
             Place::Key(key) => txn::one(self.outward(&key.to_string())),
             Place::Under(prefix) => txn::under(self.outward(prefix)),
         });
-        let reads = reads.map(|read| RangeRequest { revision: revision.0, ..read }).collect();
+        let reads = reads
+            .map(|read| RangeRequest { revision: revision.0, serializable: self.is_stale, ..read })
+            .collect();
         let (revision, ranges) = self.client.read_together(reads).await?;
         let entries =
             ranges.into_iter().flat_map(|range| range.kvs).map(|kv| entry(&self.prefix, kv)).collect();

@@ -12,6 +12,7 @@ pub mod route;
 pub mod routes;
 pub mod status;
 pub mod task;
+pub mod traffic;
 pub mod view;
 
 pub use error::{About, Code, Error, Result};

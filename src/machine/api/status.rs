@@ -37,6 +37,8 @@ pub struct Status {
     pub history: Vec<[u8; 3]>,
     /// The CPU usage in thousandths of one CPU, and the memory in bytes, of each service's replicas on this machine.
     pub services: BTreeMap<String, [u64; 2]>,
+    /// The recent requests through this machine, by the URL of their route.
+    pub routes: BTreeMap<String, crate::traffic::Traffic>,
     /// The reasons why the machine is not healthy.
     pub problems: Vec<String>,
     /// The store, as this machine sees it.

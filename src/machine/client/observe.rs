@@ -65,6 +65,23 @@ pub async fn reports(cluster: &Cluster, machines: Vec<Machine>) -> Vec<Report> {
     gather(machines.into_iter().map(|machine| report(cluster, machine)).collect()).await
 }
 
+/// Like [`reports`]. A machine counts as unreachable after `limit`.
+pub async fn reports_within(cluster: &Cluster, machines: Vec<Machine>, limit: Duration) -> Vec<Report> {
+    let report = async |machine: Machine| match timeout(limit, report(cluster, machine.clone())).await {
+        Ok(report) => report,
+        Err(_) => {
+            let locked = timeout(limit / 4, unlock::probe(cluster, &machine)).await.ok().flatten();
+            Report {
+                error: Some(format!("{} does not respond", machine.name)),
+                machine,
+                locked,
+                ..Report::default()
+            }
+        }
+    };
+    gather(machines.into_iter().map(report).collect()).await
+}
+
 /// The status of all machines.
 ///
 /// # Errors

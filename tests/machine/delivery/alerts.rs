@@ -1,9 +1,11 @@
 //! Alerts for real faults, and the metrics that Prometheus's rules use.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use proa_test_support::etcd::wait_for;
 use proa_test_support::page::script;
-use proa_test_support::webhook::{HEARTBEAT, URL, Webhook};
+use proa_test_support::webhook::{BUSY_URL, HEARTBEAT, PAUSE, URL, Webhook};
 
 use crate::backups::servers::{SFTP, start_sftp};
 use crate::{backups::BASE, site::Site};
@@ -58,6 +60,30 @@ fn a_stopped_database_and_a_failed_backup_are_reported_once() {
     operator.expect_error("fleetctl secret remove alert-target", "run proactl alert remove");
     operator.run("proactl alert remove");
     operator.wait_for("proactl alert status", &["Webhook: none"]);
+}
+
+#[test]
+fn a_hung_job_reaches_each_receiver_after_its_silence() {
+    let Some(site) = Site::start(1) else { return };
+    let (webhook, operator) = (Webhook::start(), &site.operator);
+    let job = format!("{{{BASE}, command: sleep 9999, x-proa: {{schedule: '* * * * *'}}}}");
+    operator.write("compose.yaml", &format!("name: shop\nservices: {{dump: {job}}}"));
+    operator.run(&format!("fleetctl up; proactl alert set {URL} {BUSY_URL}"));
+    operator.wait_for("proactl alert status", &["Sender: "]);
+    operator.run("proactl alert test; proactl alert silence 'shop-*' --for 1h --reason migration");
+    operator.wait_for("fleetctl ps", &["running"]);
+    operator.wait_for("proactl doctor", &["so 2 more were skipped"]);
+    operator.expect("proactl alert status", "migration");
+    operator.expect("proactl audit", "silence alerts");
+    assert_eq!(webhook.problems(), ["firing test"]);
+    webhook
+        .expect(&["firing skipped-job shop-dump"], || drop(operator.run("proactl alert unsilence 'shop-*'")));
+    let busy = wait_for("a retry", || Some(webhook.0.lock().unwrap().busy.clone()).filter(|it| it.len() > 2));
+    assert!(busy[2].0 - busy[1].0 >= PAUSE - Duration::from_secs(1), "{busy:?}");
+    wait_for("the alert", || {
+        webhook.0.lock().unwrap().busy[2..].iter().any(|it| it.1.contains("shop-dump")).then_some(())
+    });
+    operator.expect("proactl alert history", "skipped-job");
 }
 
 fn metrics_match_the_rules(site: &Site) {

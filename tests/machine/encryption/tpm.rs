@@ -1,5 +1,7 @@
 //! One machine with UEFI, a TPM, a data disk and the default settings, from its first boot to its retirement.
 
+use crate::operations::outages;
+
 use super::{
     Host, check_markers, on_machine, opens, search, single_site, try_tpm, wait_until_healthy, write_markers,
 };
@@ -17,6 +19,8 @@ fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
     operator.expect_error("proactl config set --all update.proxy=http://a:b@c", "contains a credential");
     operator.expect_error("proactl auth disable --yes", "needs the cluster key for recovery");
     operator.run("proactl key rotate --yes --key-file new-key.txt");
+    let Some((browser, dashboard)) = outages::start(operator) else { return };
+    browser.wait_for_text("all healthy");
     drop(host);
     assert_eq!(search(&site, 1), [""; 0]);
     assert!(opens(&site, 1, "new-key.txt") && !opens(&site, 1, "prod/key.txt"));
@@ -26,6 +30,8 @@ fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
     let host = Host::with_uefi(&site, "");
     let fingerprint = host.fingerprint("the TPM does not unlock it");
     operator.expect_error("proactl status", "10.99.0.1:2387 is locked: the TPM does not unlock it");
+    outages::check(&browser, "locked", || browser.wait_for_text("is locked"), outages::ALL_WELL, true);
+    drop((browser, dashboard));
     let unlock = |flags: &str| format!("proactl disk unlock 10.99.0.1 {flags}");
     operator.expect_error(&unlock("--key-file new-key.txt"), "no key was sent");
     operator

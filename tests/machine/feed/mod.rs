@@ -15,6 +15,7 @@ use proa_test_support::updater::{APP, system};
 use proa_test_support::{operator::Operator, page::script, pki::Ca, publisher::tool};
 use proa_update_model::omaha::PROA_APP;
 
+use crate::operations::outages;
 use crate::site::{LAN, Site};
 
 const DAY_S: u64 = 86_400;
@@ -165,6 +166,11 @@ fn a_new_cluster_follows_its_images_feed_and_refuses_bad_ones() {
     publisher.publish("2.2", true, 8);
     operator.wait_for(STATUS, &["0 of 3 machines run 2.2\n"]);
     operator.wait_for("proactl doctor", &["[overdue-security-update]"]);
+    if let Some((browser, _server)) = &outages::start(operator) {
+        let claims = ["no problems", "No problems found", "No release has been", "completed"];
+        outages::check(browser, "os-rollout", || browser.wait_for_text("overdue-security"), &claims, false);
+        assert!(outages::visit(browser, "os-rollout", "updates").contains("updating"));
+    }
 
     // A machine that cannot apply the delta asks for the full payload.
     let instance = format!(

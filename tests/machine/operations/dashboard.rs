@@ -43,7 +43,7 @@ fn the_page_is_live_private_and_shows_markup_as_text() {
     moved_unit_appears(operator, browser);
     markup_stays_text(operator, browser);
     for (key, text) in [
-        ("5", "Replicas"),
+        ("5", "Ready replicas"),
         ("6", "No release has been published"),
         ("6", "It is turned off."),
         ("7", "leader"),
@@ -142,8 +142,8 @@ fn markup_stays_text(operator: &Operator, browser: &Browser) {
 fn thousand_machines(operator: &Operator, browser: &Browser) {
     browser.evaluate(
         "void (json => Response.prototype.json = async function () {
-            const state = await json.call(this), status = state.machines?.find(it => it.status).status;
-            for (const it of state.machines ?? []) it.status ??= {...status, history: Array(90).fill(status.history[0])};
+            const state = await json.call(this), all = state.machines?.value, status = all?.find(it => it.status).status;
+            for (const it of all ?? []) it.status ??= {...status, history: Array(90).fill(status.history[0])};
             return state;
         })(Response.prototype.json)",
     );

@@ -3,7 +3,9 @@
 
 mod dashboard;
 mod doctor;
+mod history;
 mod namespaces;
+pub mod outages;
 pub mod qemu;
 mod recovery;
 mod tasks;

@@ -24,7 +24,8 @@ const SERVICE: &str = r#"
 "#;
 
 fn log(machine: &Machine) -> String {
-    machine.ask("journalctl --sync; journalctl -o cat -u 'shop-web@*'")
+    machine
+        .ask("journalctl --sync; journalctl --sync --namespace=services; journalctl -o cat -u 'shop-web@*'")
 }
 
 /// The number of stops whose hook has reached the service by its name, and the store.

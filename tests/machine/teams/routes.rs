@@ -25,7 +25,7 @@ const OWNERS: Callers = "d";
 #[rustfmt::skip]
 const ROUTES: &[(Callers, &[&str])] = &[
     (EVERYONE, &[
-        "GET /v1/ping", "GET /v1/checks", "GET /v1/hello", "GET /v1/status", "GET /v1/machines", "GET /v1/cluster", "GET /v1/audit",
+        "GET /v1/ping", "GET /v1/targets", "GET /fleet/v1/absent", "GET /v1/checks", "GET /v1/hello", "GET /v1/status", "GET /v1/machines", "GET /v1/cluster", "GET /v1/audit",
         "GET /metrics", "GET /metrics/cluster", "GET /v1/disk", "GET /v1/trash",
         "GET /v1/images", "GET /v1/backup-status", r#"POST /v1/identity """#,
         "GET /fleet/v1/units", "GET /fleet/v1/units?all=true", "GET /fleet/v1/state", "GET /fleet/v1/state?all=true",
@@ -37,7 +37,7 @@ const ROUTES: &[(Callers, &[&str])] = &[
     (READERS, &[
         "GET /v1/images/tags/$P-web", "GET /fleet/v1/units/$P-web@1.service/journal",
         "GET /fleet/v1/units/$P-web@1.service/status", "GET /fleet/v1/machines/$M/journal?services=$P-web",
-        "GET /fleet/v1/stacks/$P/releases", "GET /fleet/v1/stacks/$P/volumes",
+        "GET /fleet/v1/machines/$M/log?services=$P-web", "GET /fleet/v1/stacks/$P/releases", "GET /fleet/v1/stacks/$P/volumes",
     ]),
     (VIEWERS, &[
         "GET /metrics/netd", "GET /packages/a", "GET /v1/alerts", "GET /v1/identities", "GET /v1/locked/127.0.0.1",
@@ -49,7 +49,7 @@ const ROUTES: &[(Callers, &[&str])] = &[
         "PUT /v1/volumes/%2F", "PUT /v1/volume-markers", "POST /v1/volume-passes/$P_data", "POST /v1/logs", "POST /v1/exec",
         "GET /v1/files/%2Fnone", "PUT /v1/files/none", "GET /v1/config", "GET /v1/config/export", "POST /v1/config/plan",
         "POST /v1/config/apply", "POST /v1/config/confirm/a", "POST /v1/config/revert/a", "POST /v1/key", "PUT /v1/snapshot",
-        "POST /v1/recovery", "POST /v1/alerts/test", "POST /v1/alerts/ledger", "DELETE /v1/members/none",
+        "POST /v1/recovery", "POST /v1/alerts/test", "POST /v1/alerts/silences", "POST /v1/alerts/ledger", "DELETE /v1/members/none",
         "DELETE /v1/machines/none", "PUT /v1/retired/none", "DELETE /v1/retired/none", "GET /v1/data-disks",
         "POST /v1/wipe/none", "POST /v1/releases/verify", "POST /v1/feed/probe", "POST /v1/feed", "POST /v1/packages/sync",
         "POST /v1/identities", "DELETE /v1/identities/none", "POST /v1/key/identities", "POST /v1/tasks",

@@ -6,6 +6,7 @@
 //! The page has no build step and no dependencies. `tests/dashboard/check.sh` type-checks and lints it. Its
 //! content security policy forbids HTML from strings.
 
+mod details;
 mod poll;
 
 use std::sync::Arc;
@@ -13,25 +14,28 @@ use std::time::Duration;
 
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::body::Incoming;
-use proa_admin_model::{doctor::diagnose, routes};
-use proa_base::percent::component;
+use proa_admin_model::doctor::Finding;
+use proa_base::known::{Known, Partial};
+use proa_base::percent::decode;
 use proa_machine_api::{About, Code, Error, Result};
 use proa_machine_client::wire::{self, Body};
-use proa_machine_client::{Cluster, observe, random_id, say};
-use serde_json::json;
+use proa_machine_client::{Cluster, random_id, say};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::{contexts, diagnosis};
+use crate::contexts;
 use poll::State;
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
-const ASSETS: [(&str, &str, &str); 7] = [
+const ASSETS: [(&str, &str, &str); 10] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/style.css", "text/css", include_str!("page/style.css")),
     ("/app.js", JAVASCRIPT, include_str!("page/app.js")),
     ("/dom.js", JAVASCRIPT, include_str!("page/dom.js")),
+    ("/known.js", JAVASCRIPT, include_str!("page/known.js")),
+    ("/machines.js", JAVASCRIPT, include_str!("page/machines.js")),
+    ("/projects.js", JAVASCRIPT, include_str!("page/projects.js")),
     ("/pages.js", JAVASCRIPT, include_str!("page/pages.js")),
     ("/widgets.js", JAVASCRIPT, include_str!("page/widgets.js")),
 ];
@@ -46,9 +50,16 @@ const HEADERS: [(&str, &str); 6] = [
     ("referrer-policy", "no-referrer"),
     ("cache-control", "no-store"),
 ];
-const POLL_TIMEOUT: Duration = Duration::from_secs(8);
-const LOG_LINES: usize = 200;
-const AUDIT_ENTRIES: usize = 1000;
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of `/api/state`.
+#[derive(serde::Serialize)]
+struct Page<'a> {
+    name: &'a str,
+    findings: Known<Partial<Vec<Finding>>>,
+    #[serde(flatten)]
+    state: &'a State,
+}
 
 struct Dashboard {
     cluster: Cluster,
@@ -119,25 +130,17 @@ impl Dashboard {
         if Sha256::digest(text(header::AUTHORIZATION)) != Sha256::digest(format!("Bearer {}", self.token)) {
             return Err(Error::new(
                 Code::Unauthenticated,
-                "Open the complete address that proactl dashboard printed.",
+                "this tab has no token; open the complete address that proactl dashboard printed",
             ));
         }
         match path.split('/').collect::<Vec<_>>()[..] {
-            ["", "api", "state", known] => Ok(self.next_state(known.parse().unwrap_or(0)).await),
-            ["", "api", "logs", unit] => {
-                let unit = component(&proa_fleet_client::decode(unit)?);
-                let response = self
-                    .cluster
-                    .any()
-                    .open(routes::FLEET, &format!("v1/units/{unit}/journal?lines={LOG_LINES}"))
-                    .await?;
-                Ok(wire::json(&String::from_utf8_lossy(&wire::read(response.into_body()).await?)))
+            ["", "api", "state", known] => Ok(self.next_state(known.parse().unwrap_or(u64::MAX)).await),
+            ["", "api", "log", name, search] => {
+                Ok(wire::json(&self.log(&decode(name)?, &decode(search)?).await?))
             }
-            ["", "api", "audit"] => {
-                let machines = observe::alive(&self.state.borrow().observation.machines);
-                let (entries, _) = diagnosis::audit_log(&self.cluster, &machines).await;
-                Ok(wire::json(&entries.iter().rev().take(AUDIT_ENTRIES).collect::<Vec<_>>()))
-            }
+            ["", "api", "releases", project] => Ok(wire::json(&self.releases(&decode(project)?).await?)),
+            ["", "api", "volumes"] => Ok(wire::json(&self.volumes().await?)),
+            ["", "api", "audit"] => Ok(wire::json(&self.audit().await?)),
             _ => Err(Error::new(Code::NotFound, "no such page")),
         }
     }
@@ -149,11 +152,7 @@ impl Dashboard {
             changes.wait_for(|state| state.version != known).await.is_ok()
         })
         .await;
-        let State { version, observation, error } = &*self.state.borrow();
-        wire::json(&json!({
-            "version": version, "name": self.name, "error": error, "findings": diagnose(observation),
-            "machines": observation.machines, "view": observation.view,
-            "backups": observation.backups,
-        }))
+        let state = &*self.state.borrow();
+        wire::json(&Page { name: &self.name, findings: state.findings(), state })
     }
 }

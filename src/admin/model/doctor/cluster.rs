@@ -5,6 +5,7 @@ use proa_fleet_model::service::unsafe_defaults::UnsafeDefault;
 use proa_fleet_model::{service::certificates::ACME_PREFIX, service::records::Waiting};
 use proa_image_model::MIN_COPIES;
 use proa_machine_api::status::{NEEDS_REBOOT, Report, reachable};
+use proa_machine_api::traffic::{Traffic, WINDOW_S};
 use proa_machine_api::{age, view::View};
 
 use super::{Findings, Observation, list};
@@ -13,6 +14,9 @@ use super::{Findings, Observation, list};
 const STUCK_LOCK_S: u64 = 1800;
 /// From this part of its quota on, a stack's next write may well be refused.
 const FULL_QUOTA_PERCENT: u64 = 95;
+
+/// Fewer failed requests may all be those of one client.
+const MIN_ROUTE_ERRORS: u64 = 10;
 
 pub(super) fn check(view: &View, now_unix_s: u64, findings: &mut Findings) {
     workloads(view, findings);
@@ -121,10 +125,10 @@ fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) 
     if service.state == State::Degraded {
         let cause = format!("service {name} has {} of {} replicas ready", service.ready, service.desired);
         let report = if service.ready == 0 { Findings::error } else { Findings::warning };
-        report(findings, "degraded-service", cause, format!("read fleetctl journal {name}"));
+        report(findings, "degraded-service", cause, format!("read fleetctl logs {name}"));
     }
     if let Some(failure) = service.failure.as_ref().filter(|_| service.state == State::Failed) {
-        let remedy = format!("read fleetctl journal {name}, and deploy a fix with fleetctl up");
+        let remedy = format!("read fleetctl logs {name}, and deploy a fix with fleetctl up");
         findings.error("failed-deploy", format!("service {name} failed: {}", failure.reason), remedy);
     }
     if let Some(secrets) = list(&service.old_secrets) {
@@ -142,6 +146,16 @@ fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) 
         );
         findings.error("stopped-service", format!("service {name} has exited with status 0"), remedy);
     }
+    if let Some(runs) = service.runs.as_ref().filter(|it| it.is_active && it.skipped > 0) {
+        let remedy = format!(
+            "read fleetctl logs {name}; end the run with fleetctl stop {name}, and set x-proa.timeout"
+        );
+        findings.error(
+            "skipped-job",
+            format!("the run of {name} has not ended, so {} more were skipped", runs.skipped),
+            remedy,
+        );
+    }
     if let Some(failure) = service.runs.as_ref().and_then(|it| it.failure.as_ref()) {
         let remedy = format!("read fleetctl logs {name}, and run it again with fleetctl start {name}");
         findings.error(
@@ -149,6 +163,21 @@ fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) 
             format!("the last run of {name} has failed: {}", failure.reason),
             remedy,
         );
+    }
+}
+
+/// Reports the services with a route whose responses are mostly server errors.
+pub(super) fn routes(view: &View, machines: &[Report], findings: &mut Findings) {
+    for (service, route) in view.services.iter().flat_map(|it| it.routes.iter().map(move |route| (it, route)))
+    {
+        let total: Traffic = reachable(machines).filter_map(|(_, it)| it.routes.get(&route.url)).sum();
+        let (all, failed) = (total.requests(), total.errors());
+        if failed >= MIN_ROUTE_ERRORS && 2 * failed > all {
+            let cause =
+                format!("{failed} of {all} requests to {} have failed in {}", route.url, age(WINDOW_S));
+            let remedy = format!("read fleetctl logs {}, and proactl logs -u netd-proxy", service.name);
+            findings.about([&service.name], |it| it.error("failing-route", cause, remedy));
+        }
     }
 }
 

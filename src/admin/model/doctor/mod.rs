@@ -89,6 +89,7 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
     if let Some(view) = &observation.view {
         cluster::check(view, observation.now_unix_s, &mut findings);
         releases::check(&view.services, &mut findings);
+        cluster::routes(view, &observation.machines, &mut findings);
         cluster::blocked_updates(view, &observation.machines, &mut findings);
         updates::feed(view, &observation.machines, observation.now_unix_s, &mut findings);
     }
@@ -106,6 +107,15 @@ pub fn diagnose(observation: &Observation) -> Vec<Finding> {
         let remedy =
             "its holder runs proactl identity renew; if it is no longer needed, run proactl identity revoke";
         findings.expiry(&format!("the identity of {name}"), *expiry, observation.now_unix_s, remedy);
+    }
+    for finding in &mut findings.0 {
+        let is_machine = |name: &String| observation.machines.iter().any(|it| it.machine.name == *name);
+        if let [name] = &finding.subjects[..]
+            && is_machine(name)
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "-.".contains(it))
+        {
+            finding.remedy = finding.remedy.replace("-m MACHINE", &format!("-m {name}"));
+        }
     }
     findings.0.sort_by_key(|finding| finding.severity);
     findings.0

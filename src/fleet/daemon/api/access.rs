@@ -55,6 +55,7 @@ fn subject(route: &Route) -> Subject<'_> {
         | Route::AllMachines
         | Route::MachineUsage(_)
         | Route::Discovery
+        | Route::Absent
         // Clients try a service's name as a unit first, so other units look absent.
         | Route::Lookup(..)
         | Route::Unit(_)
@@ -64,6 +65,7 @@ fn subject(route: &Route) -> Subject<'_> {
         Route::Journal(name, _) | Route::Status(name) => Subject::Unit(name.as_str()),
         Route::RestartUnit(name) | Route::Exec(name) => Subject::Replica(name),
         Route::MachineJournal(_, names, _) => Subject::Services(names),
+        Route::MachineLog(_, query) => Subject::Services(&query.services),
         Route::PatchUnits
         | Route::PutUnit(_)
         | Route::DeleteUnit(_)

@@ -144,7 +144,9 @@ impl Api {
     ) -> Result<Response<Body>, ApiError> {
         let ids = machines.iter().filter_map(|machine| machine.id.parse().ok()).collect();
         let mut response = json(StatusCode::OK, &MachinePage { machines, next_page_token });
-        if people::is_open(&self.store.client(), &self.config, &ids).await.map_err(no_store)? {
+        // That needs a quorum.
+        let is_current = self.stale.is_some();
+        if is_current && people::is_open(&self.store.client(), &self.config, &ids).await.map_err(no_store)? {
             response.headers_mut().insert(OPEN, HeaderValue::from_static("1"));
         }
         Ok(response)

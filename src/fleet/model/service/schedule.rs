@@ -31,6 +31,9 @@ pub struct Runs {
     pub is_active: bool,
     /// The start of the last run.
     pub started_unix_s: Option<u64>,
+    /// The times that have passed during that run.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub skipped: u32,
     /// The failure of the last run that has ended.
     pub failure: Option<Failure>,
 }
@@ -102,9 +105,10 @@ pub fn steps(catalog: &Catalog, now_unix_s: u64, zones: &Zones) -> Vec<Step> {
         (runs.schedule, runs.next_unix_s) = (schedule.clone(), next(schedule, now_unix_s, zones).ok()?);
         let mut events = Vec::new();
         if is_valid && runs.is_active {
+            runs.skipped = runs.skipped.saturating_add(1);
             events.push(format!("service {name}: skipping a run, because the previous one has not ended"));
         } else if is_valid && record.replicas > 0 {
-            (runs.is_active, runs.started_unix_s) = (true, Some(now_unix_s));
+            (runs.is_active, runs.started_unix_s, runs.skipped) = (true, Some(now_unix_s), 0);
             events.push(format!("service {name}: starting a scheduled run"));
         }
         let record = ServiceRecord { runs: Some(runs), ..record.record.clone() };

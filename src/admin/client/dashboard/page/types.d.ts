@@ -1,4 +1,4 @@
-// The JSON of /api/state and /api/audit, as far as the page uses it.
+// The JSON of /api, as far as the page uses it.
 
 interface Status {
   version: string;
@@ -7,10 +7,17 @@ interface Status {
   history: number[][];
   /** Thousandths of a CPU, and bytes of memory. */
   services: Record<string, number[]>;
+  routes?: Record<string, Traffic>;
   problems: string[];
   store: { has_quorum: boolean; members: Record<string, string[]>; member: Member | null };
   update: { state: string; percent: number; error: string; group: string; packages_unix_s: number | null };
   backups: { name: string; created_unix_s: number; revision: number; size_bytes: number }[];
+}
+
+interface Traffic {
+  by_class: number[];
+  slower: number[];
+  total_ms: number;
 }
 
 interface Member {
@@ -31,16 +38,36 @@ interface Machine {
   locked?: { reason: string };
 }
 
+interface Failure {
+  version: number;
+  reason: string;
+  /** The unit and its machine. */
+  replica: [string, string] | null;
+}
+
+interface Replica {
+  unit: string;
+  machine: string;
+  version: number;
+  phase: string;
+  health: string;
+  machineDown?: boolean;
+}
+
 interface Service {
   name: string;
+  stack: string;
+  stopped?: boolean;
+  runs?: unknown;
+  release?: { number: number; failure?: [string, Failure] };
   state: string;
   version: number;
   image: string | null;
   desired: number;
   ready: number;
   routes: { url: string }[];
-  failure: { version: number; reason: string } | null;
-  replicas: { unit: string; machine: string; version: number; phase: string; restarts: number }[];
+  failure: Failure | null;
+  replicas: Replica[];
   history: { version: number; cause: string; image: string | null }[];
 }
 
@@ -94,14 +121,25 @@ interface Feed {
   }[];
 }
 
+/** `proa_base::known::Known`. */
+type Known<T> =
+  | { state: "current"; value: T; time_unix_s: number }
+  | { state: "stale"; value: T; time_unix_s: number; cause: string }
+  | { state: "unavailable"; cause: string };
+
+/** `proa_base::known::Partial`. */
+interface Gapped<T> {
+  value: T;
+  gaps: { what: string; cause: string }[];
+}
+
 interface State {
   version: number;
   name: string;
-  error: string | null;
-  machines: Machine[];
-  view: View | null;
-  backups?: { records: Record<string, Backup> } | null;
-  findings: { severity: string; kind: string; cause: string; remedy: string }[];
+  machines: Known<Machine[]>;
+  view: Known<View>;
+  backups: Known<{ records: Record<string, Backup> }>;
+  findings: Known<Gapped<{ severity: string; kind: string; cause: string; remedy: string }[]>>;
 }
 
 interface AuditEntry {
@@ -110,19 +148,51 @@ interface AuditEntry {
   text: string;
 }
 
+interface ListedVolume {
+  name: string;
+  stack: string | null;
+  machine: string;
+  available: boolean;
+  deleting: boolean;
+  users: string[];
+  copy: string | null;
+  sizeBytes: number | null;
+}
+
+interface Release {
+  project: string;
+  number: number;
+  state: string;
+  createdUnixS: number | null;
+  user: string;
+  origin?: { revision?: string | null };
+  services: Record<string, { change?: string }>;
+  removed?: string[];
+  failure?: [string, Failure];
+}
+
+/** The data that is read only while a page needs it. */
+interface Details {
+  log: Known<Gapped<string[]>>;
+  releases: Known<Gapped<Release[]>>;
+  volumes: Known<Gapped<ListedVolume[]>>;
+  audit: Known<Gapped<AuditEntry[]>>;
+}
+
 /** Everything that a page is rendered from. */
 interface Model {
   state: State;
+  /** The last values in `state`, whatever their age. */
   view: View;
+  machines: Machine[];
   /** Host names by machine ID. */
   names: Map<string, string>;
-  /** The service or unit in the address. */
+  /** The project, service or unit in the address. */
   subject: string;
   filter: string;
   /** The first visible row of each table, by its title. */
   offsets: Map<string, number>;
-  logs: string | null;
-  audit: AuditEntry[] | null;
+  details: Details;
 }
 
 type Content = Node | string;

@@ -5,9 +5,30 @@ import { element } from "./dom.js";
 /** Only one page of a table is in the DOM, so rendering does not depend on the size of the cluster. */
 const PAGE_ROWS = 50;
 export const RESOURCES = ["CPU", "Memory", "Disk"];
-const GOOD = new Set(["healthy", "running", "active", "completed", "leader", "follower", "current"]);
-const BAD = new Set(["error", "failed", "locked", "unreachable", "unhealthy", "halted", "down"]);
-const NEUTRAL = new Set(["idle", "inactive", "stopped", "replaced"]);
+const GOOD = new Set([
+  "healthy",
+  "running",
+  "active",
+  "completed",
+  "leader",
+  "follower",
+  "current",
+  "deployed",
+  "available",
+]);
+const BAD = new Set([
+  "error",
+  "failed",
+  "locked",
+  "unreachable",
+  "unhealthy",
+  "halted",
+  "down",
+  "rolled-back",
+  "missing",
+  "machine down",
+]);
+const NEUTRAL = new Set(["idle", "inactive", "stopped", "earlier", "scheduled", "superseded", "unused"]);
 
 /** @type {(text: string, tone?: string) => Element} */
 export function badge(text, tone) {
@@ -31,9 +52,9 @@ export function detailed(main, detail) {
   );
 }
 
-/** @type {(page: string, name: string) => Element} */
-export function link(page, name) {
-  return element("a", { href: `#${page}/${encodeURIComponent(name)}` }, name);
+/** @type {(page: string, name: string, label?: string) => Element} */
+export function link(page, name, label = name) {
+  return element("a", { href: `#${page}/${encodeURIComponent(name)}` }, label);
 }
 
 /** @type {(label: string, value: string, detail: Content) => Element} */
@@ -90,24 +111,37 @@ export function duration(seconds) {
 
 /** @type {(bytes: number) => string} */
 export function size(bytes) {
-  return bytes < 2 ** 20 ? `${Math.ceil(bytes / 1024)} KiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
+  if (bytes < 2 ** 20) return `${Math.ceil(bytes / 1024)} KiB`;
+  const [unit, name] =
+    bytes < 2 ** 30 ? [2 ** 20, "MiB"] : bytes < 2 ** 40 ? [2 ** 30, "GiB"] : [2 ** 40, "TiB"];
+  return `${(bytes / unit).toFixed(1)} ${name}`;
 }
 
+/** @type {(unixSeconds: number) => string} */
+export const ago = (unixSeconds) => `${duration(Date.now() / 1000 - unixSeconds)} ago`;
+
 /**
- * A filtered and paginated table.
+ * A paginated table of the rows that show the filter's text.
  * @template T
  * @param {Model} model
  * @param {T[]} items
- * @param {{title: string, empty: string, columns: string[], text: (item: T) => unknown[], cells: (item: T) => Content[], rows?: number}} options
+ * @param {{title: string, empty: string, columns: string[], cells: (item: T) => Content[], rows?: number}} options
  * @returns {Element}
  */
-export function table(model, items, { title, empty, columns, text, cells, rows = PAGE_ROWS }) {
+export function table(model, items, { title, empty, columns, cells, rows = PAGE_ROWS }) {
+  /** @type {(item: T) => string} */
+  const shown = (item) =>
+    cells(item)
+      .map((cell) => (typeof cell === "string" ? cell : cell.textContent))
+      .join(" ");
   const matches = model.filter
-    ? items.filter((item) => text(item).join(" ").toLowerCase().includes(model.filter))
+    ? items.filter((item) => shown(item).toLowerCase().includes(model.filter))
     : items;
   const section = element("section", { "aria-label": title }, element("h2", {}, title));
   if (matches.length === 0) {
-    section.append(element("p", { class: "note" }, items.length ? "Nothing matches the filter." : empty));
+    section.append(
+      element("p", { class: "note empty" }, items.length ? "Nothing matches the filter." : empty),
+    );
     return section;
   }
   const first = Math.max(
