@@ -6,8 +6,10 @@ use std::time::Duration;
 use proa_admin_model::identities::{Inventory, PREFIXES, Row};
 use proa_base::{copied::is_machine, machine, settings::list, utc::utc};
 use proa_etcd_client::{Client, Timeouts, identities};
-use proa_key::{IdentityRecord, Sighting};
-use proa_transport::tls::Pass;
+use proa_key::{
+    ClusterKey, IdentityRecord, ShutOut, Sighting, certificate_fingerprint, kept, key_of_authority,
+};
+use proa_transport::tls::{Pass, certificates, read_keys, x509::Certificate};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -20,6 +22,21 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 pub struct Store {
     client: Client,
     runtime: Runtime,
+    pass: Pass,
+}
+
+/// The names of the keys that the cluster trusts, as far as a pass that it has accepted tells them.
+fn trusted_keys(pass: &Pass, list: &ShutOut) -> Result<Vec<String>> {
+    let Pass::Person(path) = pass else {
+        return Ok(read_keys(pass.file())?.all().map(ClusterKey::cluster).collect());
+    };
+    let (chain, invalid) = (certificates(path)?, "the identity has no valid certificate");
+    let own = chain.first().ok_or(invalid)?;
+    let (fingerprint, keys) = (certificate_fingerprint(own), list.0.keys().filter_map(|it| kept::key_of(it)));
+    // An identity that has outlasted a rotation is accepted for the new key.
+    let keepers = Vec::from_iter(keys.filter(|it| kept::has(list, it, &fingerprint)).map(str::to_owned));
+    let issuer = Certificate::of(own).and_then(|it| it.issuer_name()).ok_or(invalid)?;
+    Ok(if keepers.is_empty() { vec![key_of_authority(&issuer).ok_or(invalid)?.to_owned()] } else { keepers })
 }
 
 fn given_endpoints(flag: Option<String>) -> Option<String> {
@@ -32,7 +49,7 @@ pub fn record_issued(endpoints: Option<String>, record: &IdentityRecord) -> Resu
     if endpoints.is_none() && !is_machine() {
         return Ok(());
     }
-    let Store { client, runtime } = Store::new(endpoints, Pass::Machine(machine::key_file()))?;
+    let Store { client, runtime, .. } = Store::new(endpoints, Pass::Machine(machine::key_file()))?;
     let put = identities::record(&client, record, Sighting::Issued);
     let done = runtime.block_on(async { tokio::time::timeout(RECORD_TIMEOUT, put).await });
     Ok(done.map_err(|_| "timed out waiting for the store")??)
@@ -51,12 +68,18 @@ impl Store {
     fn new(endpoints: Option<String>, pass: Pass) -> Result<Self> {
         let endpoints = list(endpoints.as_deref().unwrap_or("http://127.0.0.1:2379"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Self { client: Client::with_tls(&endpoints, Timeouts::default(), pass.into())?, runtime })
+        Ok(Self {
+            client: Client::with_tls(&endpoints, Timeouts::default(), pass.clone().into())?,
+            runtime,
+            pass,
+        })
     }
 
     fn inventory(&self, now_unix_s: u64) -> Result<Inventory> {
         let entries = self.runtime.block_on(identities::entries(&self.client, &PREFIXES))?;
-        Ok(Inventory::of(entries.iter().map(|it| (&it.key[..], &it.value[..])), None, now_unix_s))
+        let entries = entries.iter().map(|it| (&it.key[..], &it.value[..]));
+        let keys = trusted_keys(&self.pass, &ShutOut::from_entries(entries.clone()))?;
+        Ok(Inventory::of(entries, Some(&keys), now_unix_s))
     }
 
     /// The inventory as a table, or as JSON.

@@ -140,9 +140,12 @@ fn the_guides_jobs_deploy_while_an_operator_leaves() {
     );
     finish(start_job(&site, github, "staging", "staging.txt"), true, "Release 2 of shop-staging is deployed");
 
+    operator.expect("proa-key list | grep ^prometheus", "valid");
+
     // This rotation promises to end all identities, also where it completes one that was to keep them.
     site.add_user("quinn", "--role operator");
     operator.kill_at("proactl identity offboard --yes quinn --key-file third.txt", "1/3");
     operator.expect("proactl key rotate --yes --key-file third.txt", "All existing identities stop working");
     operator.wait_for("proactl --context prometheus status", &["ask an operator for a new one"]);
+    operator.expect("proa-key list | grep ^prometheus", "old-key");
 }
