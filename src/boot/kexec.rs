@@ -24,6 +24,8 @@ use crate::modules::{self, INITRAMFS_DIRECTORY};
 use crate::{command_line, console, cpio, kernel, logs, mounts, sys, units, watchdog};
 
 const HANDOVER_FILE: &str = "handover.json";
+/// The fastest one. Three plain copies of the initramfs leave a machine with 256 MiB no margin.
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// State that the next kernel cannot observe. The same binary writes and reads it.
 #[derive(Default, Serialize, Deserialize)]
@@ -110,8 +112,13 @@ fn initramfs(directory: &Path, microcode: Option<&str>, record: &BootRecord) -> 
         (kernel::REFUSALS.to_owned(), serde_json::to_vec(&record.refusals)?),
         (HANDOVER_FILE.to_owned(), serde_json::to_vec(&handover)?),
     ];
-    write_initramfs(&mut archive, directory, microcode, files)?;
-    archive.rewind()?;
+    // The kernel reads only microcode that is not compressed.
+    if let Some(name) = microcode {
+        io::copy(&mut File::open(directory.join(name))?, &mut archive)?;
+    }
+    let mut encoder = zstd::Encoder::new(&mut archive, COMPRESSION_LEVEL)?;
+    write_initramfs(&mut encoder, directory, None, files)?;
+    encoder.finish()?.rewind()?;
     Ok(archive)
 }
 
