@@ -11,8 +11,9 @@ use proa_machine_api::Result;
 use proa_machine_host::system;
 use proa_transport::tls::{ClientTls, Stream, TlsFiles};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UdpSocket;
+use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
 use crate::daemon::Daemon;
@@ -95,7 +96,7 @@ pub async fn run(daemon: Arc<Daemon>) {
     if let Err(error) = apply_size(daemon.settings.get("log-size")).await {
         tracing::warn!("cannot apply log-size: {error}");
     }
-    futures_util::future::join_all(JOURNALS.map(|it| forward(&daemon, it))).await;
+    forward(&daemon).await;
 }
 
 async fn apply_size(size: &str) -> Result {
@@ -116,13 +117,13 @@ async fn apply_size(size: &str) -> Result {
     Ok(())
 }
 
-/// The journal is the buffer while the collector is down.
-async fn forward(daemon: &Daemon, journal: (&str, &str)) {
+/// The journals are the buffer while the collector is down.
+async fn forward(daemon: &Daemon) {
     let target = daemon.settings.get("log-forward");
     let Some(collector) = Collector::parse(target) else { return };
-    let (mut cursor, mut last_error) = (system::load(journal.1), String::new());
+    let (mut cursors, mut last_error) = (JOURNALS.map(|it| system::load(it.1)), String::new());
     loop {
-        if let Err(error) = forward_once(daemon, &collector, journal, &mut cursor).await {
+        if let Err(error) = forward_once(daemon, &collector, &mut cursors).await {
             proa_metrics::add("proad_log_errors_total", "Failed connections to the log collector.", 1);
             if std::mem::replace(&mut last_error, error.to_string()) != error.message {
                 tracing::warn!("cannot forward logs to {target}, retrying: {error}");
@@ -132,35 +133,40 @@ async fn forward(daemon: &Daemon, journal: (&str, &str)) {
     }
 }
 
-async fn forward_once(
-    daemon: &Daemon,
-    collector: &Collector,
-    (namespace, file): (&str, &str),
-    cursor: &mut Option<String>,
-) -> Result {
-    let mut connection = timeout(NETWORK_TIMEOUT, collector.connect(daemon)).await??;
+fn follow(namespace: &str, cursor: Option<&str>) -> Result<(Child, Lines<BufReader<ChildStdout>>)> {
     let mut command = system::command(&["journalctl", "--output=json", "--all", "--follow", "--no-tail"]);
     command.arg(format!("--namespace={namespace}"));
     command
         .args(cursor.iter().flat_map(|cursor| ["--boot=all".to_owned(), format!("--after-cursor={cursor}")]));
     let mut child = command.stderr(Stdio::null()).spawn()?;
-    let mut lines = BufReader::new(child.stdout.take().expect("the output is piped")).lines();
-    let (mut saved, mut save_at) = (cursor.clone(), Instant::now());
+    let lines = BufReader::new(child.stdout.take().expect("the output is piped")).lines();
+    Ok((child, lines))
+}
+
+/// Sends both journals over one connection, because a simple collector accepts no second one.
+async fn forward_once(daemon: &Daemon, collector: &Collector, cursors: &mut [Option<String>; 2]) -> Result {
+    let mut connection = timeout(NETWORK_TIMEOUT, collector.connect(daemon)).await??;
+    let [daemons, services] = [0, 1].map(|it| follow(JOURNALS[it].0, cursors[it].as_deref()));
+    let (mut daemons, mut services) = (daemons?, services?);
+    let (mut saved, mut save_at) = (cursors.clone(), Instant::now());
     loop {
-        tokio::select! {
+        let (index, line) = tokio::select! {
             biased;
             () = connection.closed() => return Err("the collector closed the connection".into()),
-            () = tokio::time::sleep_until(save_at.into()), if saved != *cursor => {
-                // Logs matter most when the disk is full or hung.
-                let _ = system::probe(system::save(file, cursor)).await;
-                (saved, save_at) = (cursor.clone(), Instant::now() + CURSOR_INTERVAL);
+            () = tokio::time::sleep_until(save_at.into()), if saved != *cursors => {
+                for index in [0, 1].into_iter().filter(|it| saved[*it] != cursors[*it]) {
+                    // Logs matter most when the disk is full or hung.
+                    let _ = system::probe(system::save(JOURNALS[index].1, &cursors[index])).await;
+                }
+                (saved, save_at) = (cursors.clone(), Instant::now() + CURSOR_INTERVAL);
+                continue;
             }
-            line = lines.next_line() => {
-                let entry: Value = serde_json::from_str(&line?.ok_or("journalctl exited")?)?;
-                timeout(NETWORK_TIMEOUT, connection.send(&syslog(&entry))).await??;
-                proa_metrics::add("proad_log_entries_total", "Journal entries sent to the log collector.", 1);
-                *cursor = entry["__CURSOR"].as_str().map(str::to_owned);
-            }
-        }
+            line = daemons.1.next_line() => (0, line),
+            line = services.1.next_line() => (1, line),
+        };
+        let entry: Value = serde_json::from_str(&line?.ok_or("journalctl exited")?)?;
+        timeout(NETWORK_TIMEOUT, connection.send(&syslog(&entry))).await??;
+        proa_metrics::add("proad_log_entries_total", "Journal entries sent to the log collector.", 1);
+        cursors[index] = entry["__CURSOR"].as_str().map(str::to_owned);
     }
 }

@@ -104,9 +104,14 @@ pub fn forward_logs(operator: &Operator, listener: &TcpListener, host: &str) {
     let port = listener.local_addr().unwrap().port();
     operator.run(&format!("proactl config set -m $M3 --yes proad.log-forward=tcp://{host}:{port}"));
     listener.set_nonblocking(true).unwrap();
-    // The second one is written while the collector is disconnected.
-    for message in ["first-message", "second-message"] {
-        operator.run(&format!("proactl exec -m $M3 logger -t probe {message}"));
+    // The later ones are written while the collector is disconnected.
+    let in_services = "systemd-cat --namespace=services -t probe echo";
+    for (writer, message) in [
+        ("logger -t probe", "first-message"),
+        ("logger -t probe", "second-message"),
+        (in_services, "third-message"),
+    ] {
+        operator.run(&format!("proactl exec -m $M3 {writer} {message}"));
         let (stream, _) = wait_for("the forwarder", || listener.accept().ok());
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let line = BufReader::new(stream)
