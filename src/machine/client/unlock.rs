@@ -50,7 +50,7 @@ pub(crate) async fn probe(cluster: &Cluster, machine: &Machine) -> Option<Locked
 }
 
 /// The error for a cluster of which no endpoint runs, if one of them is locked.
-pub(crate) async fn find_locked(endpoints: &[String]) -> Option<Error> {
+pub async fn find_locked(endpoints: &[String]) -> Option<Error> {
     let request = Request::default();
     let responses = observe::gather(endpoints.iter().map(|it| send(it, &request)).collect()).await;
     let (endpoint, locked) =
