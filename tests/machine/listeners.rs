@@ -247,13 +247,14 @@ fn every_route_of_the_machine_api_checks_the_role(place: &Place, machine: &Machi
             assert!(!response.contains(key) && !response.contains("secret-value"), "{path}: {response}");
             assert_eq!(
                 response.starts_with("403"),
-                route.access == Access::Operator || method != "GET",
+                [Access::Operator, Access::Deployer].contains(&route.access)
+                    || (method != "GET" && route.access != Access::Holder),
                 "{method} {path}: {response}"
             );
             readable.extend(response.starts_with("200").then_some(path));
         }
     }
-    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /v1/targets /metrics /v1/backup-status /v1/disk /v1/trash /v1/images /v1/images/builder /v1/alerts /fleet/v1/secrets";
+    let expected = "/v1/ping /v1/hello /v1/status /v1/checks /v1/machines /v1/cluster /v1/audit /v1/targets /metrics /v1/backup-status /v1/disk /v1/trash /v1/images /v1/images/builder /v1/alerts /v1/identities /fleet/v1/secrets";
     assert_eq!(BTreeSet::from_iter(readable), expected.split(' ').map(str::to_owned).collect());
     assert!(ask(&operator, "GET", "/v1/files/%2Fvar%2Flib%2Fproa%2Fkey").contains(key));
     // Not even while the other ports accept clients without a key.

@@ -78,8 +78,7 @@ fn a_service_is_restored_as_of_a_time_as_a_copy_and_after_the_loss_of_its_machin
     operator.expect("proactl backup status", "machine-down");
     operator.wait_for("fleetctl list-services", &[&format!("restore --lost 0000000{lost}")]);
     operator.expect_error("fleetctl exec shop-db true", "which is down");
-    operator
-        .expect_error("fleetctl logs shop-db", &format!("journal of machine 0000000{lost}, which is down"));
+    operator.expect_error("fleetctl logs shop-db", &format!("journal of machine 0000000{lost}: it is down"));
     operator.expect_error("proactl backup restore -y shop-db", "choose another with --to");
     operator.expect(&restore, "The backup is from");
     assert_eq!(operator.wait_for(STATE, &["second second"]), "second second /cache: /data/tmp:");

@@ -97,7 +97,7 @@ fn metrics_match_the_rules(site: &Site) {
     }
     for sample in [
         r#"proa_findings{kind="stopped-service",severity="error",subject="shop-db"} 1"#,
-        r#"proa_route_replicas{url="http://shop.test/",service="shop-web"} 2"#,
+        r#"proa_route_replicas{url="http://shop.test/",service="shop-web",route="http://shop.test/",project="shop"} 2"#,
         r#"proa_route_responses_total{code="2xx"} 1"#,
         r#"proa_backup_failed{repository="cluster",volume=""} 1"#,
         r#"proa_container_memory_bytes{unit="shop-web@"#,

@@ -115,7 +115,7 @@ fn only_a_dead_machine_loses_its_replicas_before_its_lease_expires() {
     let survivor = cut_power(&mut cluster, victim);
     survivor.wait_for("journalctl -u events | grep 'app-web: .*machine .* is down'");
     survivor.wait_for("journalctl -u events | grep 'Started app-web@4'");
-    survivor.ask("fleetctl events --since 1h --until 0s 2>&1 | grep 'journal of machine .*, which is down'");
+    survivor.ask("fleetctl events --since 1h --until 0s 2>&1 | grep 'journal of machine .*: it is down'");
     survivor.wait_for("[ $(fleetctl list-machines --no-legend | wc -l) = 3 ]");
     assert_eq!(index_of(&survivor.ask(plain)), victim, "a plain unit waits for the lease");
 
