@@ -30,7 +30,7 @@ fn a_tpm_unlocks_the_disks_and_the_cluster_key_recovers_them() {
     let host = Host::with_uefi(&site, "");
     let fingerprint = host.fingerprint("the TPM does not unlock it");
     operator.expect_error("proactl status", "10.99.0.1:2387 is locked: the TPM does not unlock it");
-    outages::check(&browser, "locked", || {}, outages::ALL_WELL, true);
+    outages::check(&browser, "locked", || browser.wait_for_text("is locked"), outages::ALL_WELL, true);
     drop((browser, dashboard));
     let unlock = |flags: &str| format!("proactl disk unlock 10.99.0.1 {flags}");
     operator.expect_error(&unlock("--key-file new-key.txt"), "no key was sent");

@@ -12,7 +12,7 @@ use proa_machine_api::status::{Checks, Report};
 use proa_machine_api::view::View;
 use proa_machine_client::{observe, unlock};
 use serde::Serialize;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Dashboard;
 use crate::{diagnosis, identity};
@@ -164,10 +164,7 @@ async fn follow_machines(dashboard: &Dashboard) {
         let start = Instant::now();
         let reports = match cluster.machines().await {
             Ok(machines) => Ok(observe::reports_within(cluster, machines, STATUS_TIMEOUT).await),
-            Err(error) => {
-                let locked = timeout(STATUS_TIMEOUT / 2, unlock::find_locked(&cluster.context.endpoints));
-                Err(locked.await.ok().flatten().unwrap_or(error))
-            }
+            Err(error) => Err(unlock::find_locked(&cluster.context.endpoints).await.unwrap_or(error)),
         };
         update(dashboard, |state| {
             let before = state.alive();
