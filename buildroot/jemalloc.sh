@@ -3,6 +3,8 @@
 #
 # The options are those of tikv-jemalloc-sys in a release build. Its build script would compile every file three
 # times for each profile, and take longest without optimization.
+#
+# With four arenas for each core, or with huge pages, a daemon's resident memory grows for hours while its heap does not.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . buildroot/cache.sh
@@ -19,9 +21,9 @@ if [ ! -f "$library" ]; then
     cp -r "$crate"/jemalloc/. "$crate/configure/configure" "$work"
     (
         cd "$work" &&
-            CFLAGS='-Os -g0 -ffunction-sections -fdata-sections -fPIC -static -march=x86-64' sh configure \
+            CFLAGS='-O2 -g0 -ffunction-sections -fdata-sections -fPIC -static -march=x86-64' sh configure \
                 --with-version="${crate##*+}" --disable-{cxx,doc,shared,stats} --with-private-namespace=_rjem_ \
-                --with-malloc-conf=background_thread:false &&
+                --with-malloc-conf=background_thread:false,narenas:2,thp:never &&
             MAKEFLAGS='' make -j "$(nproc)" lib/libjemalloc_pic.a
     ) >"$work/log" 2>&1 || { tail -n 30 "$work/log" >&2; exit 1; }
     mv "$work/lib/libjemalloc_pic.a" "$library"
