@@ -46,3 +46,15 @@ fn list_machines_says_open_while_any_machine_accepts_clients_without_a_key() {
         wait_for("the cluster to be closed", || (!says_open(1)).then_some(()));
     });
 }
+
+/// With P-384, the handshakes of 1,000 machines keep a store busy for longer than their timeouts.
+#[test]
+fn a_machine_chooses_the_cheap_key_exchange() {
+    alone(|| {
+        let cluster = Cluster::start(1, &[]);
+        let _fleetd = cluster.fleetd(1, "key");
+        let arguments = ["s_client", "-connect", "10.99.0.1:49153", "-groups", "X25519:P-384"];
+        let output = said(&std::process::Command::new("openssl").args(arguments).output().unwrap());
+        assert!(output.contains("Temp Key: X25519"), "{output}");
+    });
+}

@@ -6,7 +6,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use proa_base::{net, projects::Projects};
 use proa_key::kept::{self, CrossSigned};
@@ -17,13 +16,14 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::identities::{is_revoked, note_seen};
 use super::kept::{Kept, KeptVerifier};
+use super::keys::door_provider;
 use super::known::Known;
 use super::pass::{Pass, authorities, certified, own_name, read_keys, roots};
+use super::sweep::Sweeper;
 use super::x509::Certificate;
 use super::{Fresh, Stream, TlsError, VERSIONS, common_name, organization, provider};
 use crate::Socket;
@@ -40,12 +40,10 @@ const CLOSED: &str = "client certificate required: use an https:// endpoint and 
 #[derive(Clone, Debug)]
 pub struct Door {
     open: Arc<Fresh<Open>>,
+    sweeper: Arc<Sweeper>,
     /// Whether the server behind it limits requests to the caller's projects.
     knows_projects: bool,
 }
-
-/// Between two looks whether a guest may stay.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The door as it is at the moment.
 #[derive(Debug)]
@@ -96,8 +94,8 @@ pub async fn until_out(guest: Option<&Guest>) {
     let Some(guest) = guest.filter(|it| !matches!(it.why, Why::Here)) else {
         return std::future::pending().await;
     };
-    while guest.may_stay() {
-        sleep(proa_base::tick::until_next(LOOK_AGAIN)).await;
+    if guest.may_stay() {
+        guest.door.sweeper.until_out(guest).await;
     }
 }
 
@@ -118,7 +116,7 @@ impl Guest {
         matches!(&self.why, Why::Shown { key, fingerprint, .. } if !self.door.open.get().kept.trusts(key, fingerprint))
     }
 
-    fn may_stay(&self) -> bool {
+    pub(super) fn may_stay(&self) -> bool {
         let open = self.door.open.get();
         match &self.why {
             Why::Here => true,
@@ -150,7 +148,11 @@ impl Door {
             move || Open::read(&key_file, &protocols)
         };
         let files = vec![out_file(&key_file), key_file];
-        Fresh::new(files, make).map(|open| Self { open: Arc::new(open), knows_projects: false })
+        Fresh::new(files, make).map(|open| Self {
+            open: Arc::new(open),
+            sweeper: Arc::default(),
+            knows_projects: false,
+        })
     }
 
     /// The same door, which also admits the roles that are limited to projects. Its server must enforce that limit.
@@ -274,7 +276,7 @@ impl Open {
         let list = ShutOut::parse(&std::fs::read_to_string(out_file(key_file)).unwrap_or_default());
         let kept = Arc::new(Kept { keys: keys.all().map(ClusterKey::cluster).collect(), list });
         let verifier = Arc::new(KeptVerifier::new(verifier, Arc::clone(&kept)));
-        let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(VERSIONS);
+        let builder = ServerConfig::builder_with_provider(door_provider()).with_protocol_versions(VERSIONS);
         let builder = builder.map_err(TlsError::Library)?.with_client_cert_verifier(verifier);
         let shown = Shown::new(authorities.swap_remove(0), kept::chain(&kept.list, &keys.own.cluster()))?;
         let mut config = builder.with_cert_resolver(Arc::new(shown));

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
 use rustls::pki_types::SignatureVerificationAlgorithm;
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
-use rustls::{InconsistentKeys, SignatureScheme};
+use rustls::{InconsistentKeys, NamedGroup, SignatureScheme};
 
 use super::p521::{Key, P521};
 use super::refusal::of_private_key;
@@ -18,12 +18,22 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[expect(deprecated, reason = "the provider with post-quantum key exchange needs AWS-LC beside ring")]
     let usual = ring::default_provider();
     let signature_verification_algorithms = with_p521(usual.signature_verification_algorithms);
-    Arc::new(CryptoProvider { signature_verification_algorithms, ..usual })
+    // A client sends its share for the first one.
+    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+    Arc::new(CryptoProvider { signature_verification_algorithms, kx_groups, ..usual })
 });
 
 /// The cryptography everything here uses.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
+}
+
+/// The same without the key exchange on P-384, which a server would prefer. It makes a handshake several times as
+/// expensive, and all machines of a cluster connect at once after an outage.
+pub(super) fn door_provider() -> Arc<CryptoProvider> {
+    let mut provider = CryptoProvider::clone(&PROVIDER);
+    provider.kx_groups.retain(|it| it.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 /// What is made here lives as long as the process, once.

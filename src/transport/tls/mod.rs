@@ -19,6 +19,7 @@ mod roots;
 pub mod server;
 mod signature;
 mod stream;
+mod sweep;
 mod trust;
 pub mod x509;
 
