@@ -8,33 +8,31 @@
 //! watchers, and a watcher joins them only when it needs nothing older. For
 //! revisions that none of them wants the distributor is not woken.
 
+mod catch_up;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use proa_etcd_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use proa_etcd_api::mvccpb::Event;
-use proa_etcd_store::History;
-use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::time::{Instant, sleep_until};
 
+use self::catch_up::catch_up;
 use super::answer::{Answer, encode_event};
 use super::batches::{self, BATCH_BYTES, revision_of};
 use super::deliveries::{Gathering, Postponed};
 use super::groups::{Groups, Interest};
-use super::past::Past;
+use super::{past::Past, quiet::QuietSpans};
 use crate::lock;
 
 /// Revisions between the applying thread and the distributor. When it is full
 /// everybody catches up from the disk.
 const SINK_REVISIONS: usize = 4096;
-/// Changes that one turn of catching up looks at: about a millisecond of work.
-const CHUNK_CHANGES: usize = 500;
-/// How long a watcher waits for a revision that was announced but cannot be
-/// read yet; the two happen within one turn of the applying thread.
-const PUBLISH_PAUSE: Duration = Duration::from_millis(2);
+/// Watchers that read history at the same time. The others wait, and then skip what those have found empty.
+const READERS: usize = 4;
 
 /// What a stream gets for one of its watchers.
 #[derive(Debug)]
@@ -85,6 +83,9 @@ struct State {
 pub struct Hub {
     past: Arc<dyn Past>,
     state: Arc<Mutex<State>>,
+    /// The turns of the watchers that are behind.
+    readers: Semaphore,
+    quiet: Mutex<QuietSpans>,
 }
 
 /// The events of one or more revisions, and whether they tell what was there before.
@@ -167,7 +168,8 @@ impl Hub {
     pub fn start(past: Arc<dyn Past>, source: Source) -> Arc<Self> {
         let distributed = past.head().revision;
         lock(&source.state).distributed = distributed;
-        let hub = Arc::new(Self { past, state: Arc::clone(&source.state) });
+        let (readers, quiet) = (Semaphore::new(READERS), Mutex::default());
+        let hub = Arc::new(Self { past, state: Arc::clone(&source.state), readers, quiet });
         tokio::spawn(distribute(Arc::clone(&hub), source));
         hub
     }
@@ -443,52 +445,6 @@ async fn distribute(hub: Arc<Hub>, mut source: Source) {
             && batches::writes_end_within(pause, &source.latest).await
         {
             wake_at = Some(Instant::now());
-        }
-    }
-}
-
-/// Feeds one watcher from the disk until it is synced or gone.
-async fn catch_up(hub: Arc<Hub>, id: WatcherId) {
-    loop {
-        let (interest, outlet, next) = match hub.state().watchers.get(&id) {
-            Some(watcher) => (watcher.interest.clone(), watcher.outlet.clone(), watcher.next),
-            None => return,
-        };
-        let past = Arc::clone(&hub.past);
-        let reading = tokio::task::spawn_blocking(move || {
-            let readable = past.head().revision;
-            if next > readable {
-                return (Ok(History { revisions: Vec::new(), next }), interest);
-            }
-            (past.events(next, CHUNK_CHANGES, &interest), interest)
-        });
-        let Ok((history, interest)) = reading.await else { return };
-        let history = match history {
-            Ok(history) => history,
-            // `Compacted` is all that reading the past can be refused with.
-            Err(_) => {
-                hub.remove(id);
-                let head = hub.past.head();
-                let header = hub.past.header(head.revision);
-                // A stream that is gone needs no farewell.
-                let _ = outlet.queue.send(outlet.cancelled(header, head.compact_revision)).await;
-                return;
-            }
-        };
-        let wanted = history.revisions.iter().flat_map(|(_, events)| events);
-        let encoded: Vec<Bytes> = wanted
-            .filter(|event| interest.passes(event.r#type()))
-            .map(|event| encode_event(&interest.cut(event)))
-            .collect();
-        let header = hub.past.header(history.next - 1);
-        if !encoded.is_empty() && outlet.queue.send(outlet.events(id, header, &encoded)).await.is_err() {
-            return hub.remove(id);
-        }
-        if hub.advance(id, Some(history.next)) {
-            return;
-        }
-        if history.next == next {
-            sleep(PUBLISH_PAUSE).await;
         }
     }
 }

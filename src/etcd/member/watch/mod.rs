@@ -6,6 +6,7 @@ pub mod deliveries;
 pub mod groups;
 pub mod hub;
 pub mod past;
+mod quiet;
 
 #[cfg(test)]
 mod tests;

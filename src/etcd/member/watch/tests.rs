@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,12 +28,16 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Store {
     inner: Mutex<(Machine, MemView)>,
+    reads: AtomicUsize,
 }
 
 impl Store {
     fn new() -> Arc<Self> {
         let view = MemView::default();
-        Arc::new(Self { inner: Mutex::new((Machine::load(&view).unwrap(), view)) })
+        Arc::new(Self {
+            inner: Mutex::new((Machine::load(&view).unwrap(), view)),
+            reads: AtomicUsize::new(0),
+        })
     }
 
     fn apply(&self, op: Op) -> Vec<Event> {
@@ -61,6 +66,7 @@ impl Past for Store {
     }
 
     fn events(&self, from: i64, limit: usize, wants: &dyn Wants) -> Result<History, EtcdError> {
+        self.reads.fetch_add(1, Relaxed);
         let inner = self.inner.lock().unwrap();
         let (machine, view) = &*inner;
         proa_etcd_store::events(view, machine.head(), from, machine.head().revision, limit, wants)
@@ -283,4 +289,20 @@ async fn what_was_there_before_is_told_also_to_who_came_after_it_was_asked_for()
     })
     .await
     .unwrap();
+}
+
+#[tokio::test]
+async fn watchers_that_resume_together_read_a_quiet_history_once() {
+    let (store, sink, hub) = start();
+    for key in std::iter::repeat_n("other", 10_000).chain(["a"]) {
+        sink.announce(store.put(key), true);
+    }
+    let of = |key: &'static str| WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
+    let mut watchers = Vec::from_iter((2..102).map(|from| watch_as(&hub, from, 64, &of("a"))));
+    for watcher in &mut watchers {
+        assert_eq!(revisions(watcher, 10_002).await, [10_002]);
+    }
+    let reads = store.reads.load(Relaxed);
+    assert!(reads < 500, "{reads} reads; each watcher alone needs 20");
+    assert_eq!(revisions(&mut watch_as(&hub, 5_000, 64, &of("other")), 10_001).await.len(), 5_002);
 }
