@@ -120,7 +120,8 @@ pub async fn named(remote: &Remote, words: &[String]) -> Result<Vec<Named>, Vec<
     let mut ids: BTreeSet<&str> = alive.iter().map(|machine| machine.id.as_str()).collect();
     ids.extend(cordoned.iter().map(|cordon| cordon.machine_id.as_str()));
     // A machine that is down is known only by the units that are still scheduled there.
-    let is_unlisted = |word: &String| word.len() == 32 && !ids.contains(word.as_str());
+    let is_unlisted =
+        |word: &String| word != "self" && !ids.iter().any(|id| id.starts_with(word.trim_end_matches("...")));
     let units = if words.iter().any(is_unlisted) { remote.units().await.map_err(alone)? } else { Vec::new() };
     ids.extend(units.iter().map(|unit| unit.machine_id.as_str()));
     let mut found = Vec::new();

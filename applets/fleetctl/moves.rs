@@ -24,7 +24,7 @@ pub struct MoveUnits {
     units: Vec<String>,
 }
 
-/// Even out the number of units on the machines, without interrupting any.
+/// Even out the number of units and stateless replicas on the machines, without interrupting any.
 #[derive(FromArgs, ArgsInfo, Debug)]
 #[argh(subcommand, name = "rebalance")]
 pub struct Rebalance {
@@ -49,7 +49,13 @@ pub async fn rebalance(remote: &Remote, args: &Rebalance) -> Result<(), Error> {
     if !args.dry_run {
         resume(remote).await?;
     }
-    let moves: Vec<Move> = remote.json(Method::GET, PATH, None).await?;
+    let mut moves: Vec<Move> = remote.json(Method::GET, PATH, None).await?;
+    if args.dry_run {
+        let unfinished = remote.cordons().await?.into_iter().filter(|it| !it.record.evict.is_empty());
+        moves.extend(unfinished.filter_map(|it| {
+            Some(Move { from: it.machine_id.parse().ok()?, units: Vec::from_iter(it.record.evict) })
+        }));
+    }
     if moves.is_empty() {
         println!("No movable unit would improve the balance");
     }
@@ -94,6 +100,9 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 async fn finish(remote: &Remote, machine: &str, record: &CordonRecord) -> Result<(), Error> {
     let failed =
         |reason: &str| Error::NotMoved { machine: machine.to_owned(), reason: printable(reason).into() };
+    eprintln!(
+        "Moving units off {machine:.8}, which is cordoned meanwhile; if interrupted, run the command again"
+    );
     let started = Instant::now();
     let remaining = loop {
         let cordon = remote.cordon(machine).await?.filter(|it| it.record == *record);

@@ -230,7 +230,7 @@ pub static SERVICE: Kind = Object(&[
         ("access", Short(short::single, &List(&OneOf(&["store", "cluster", "link-local"])))),
         ("at_most_once", Bool),
         ("schedule auto_update timezone", Text),
-        ("timeout", Explicit(&Duration)),
+        ("timeout failover_delay", Explicit(&Duration)),
         ("stateful", Explicit(&Bool)),
         ("store_prefixes", ONE_OR_MORE),
         ("store_quota", Explicit(&Bytes)),

@@ -17,6 +17,8 @@ use crate::daemon::Daemon;
 const DISK_PROBE_FILE: &str = "/var/lib/proa/fsync-probe";
 /// The peers whose MTU a machine probes: the next ones by subnet, so that all machines are covered.
 const MTU_PEERS: usize = 4;
+/// The small and full-size packets that tell a wrong MTU from random loss.
+const MTU_PROBES: usize = 8;
 const IP_AND_ICMP_BYTES: u32 = 28;
 /// A unit is in a crash loop after this many restarts, until it has run for [`STABLE_S`].
 const MIN_RESTARTS: u32 = 3;
@@ -52,6 +54,7 @@ pub async fn run(daemon: &Daemon) -> Checks {
         refused_ports: open_ports_if(Permission::Denied),
         has_public_peer_ports: proa_network_client::status::has_public_peer_ports(),
         serving_faults: health.fitness.local_faults().map(str::to_owned).collect(),
+        is_unreliable: health.fitness.is_unreliable,
         hung_daemons: restarts.collect(),
         fsync_ms,
         mtu: local.map_or(0, |local| mtu(&local.interface)),
@@ -131,7 +134,11 @@ async fn overlay() -> (BTreeMap<String, String>, Vec<String>) {
 
 async fn is_blackhole(address: String) -> bool {
     let full_size = mtu(VXLAN_INTERFACE).saturating_sub(IP_AND_ICMP_BYTES);
-    !ping(&address, full_size).await && ping(&address, 16).await && !ping(&address, full_size).await
+    if ping(&address, full_size).await {
+        return false;
+    }
+    let pair = async |_| tokio::join!(ping(&address, 16), ping(&address, full_size));
+    join_all((0..MTU_PROBES).map(pair)).await.into_iter().all(|(small, large)| small && !large)
 }
 
 async fn ping(address: &str, bytes: u32) -> bool {

@@ -171,6 +171,7 @@ const SERVICE: &[Row] = &[
     ("x-proa", "store_quota", "x-proa: {access: store, K: 1g}", Operator("x-proa.store_quota")),
     ("x-proa", "at_most_once stateful", "x-proa: {K: true}", Allowed),
     ("x-proa", "schedule timezone timeout", "x-proa: {schedule: '@daily', timezone: UTC, timeout: 1m}", Allowed),
+    ("x-proa", "failover_delay", "x-proa: {K: 2m}", Allowed),
     ("x-proa", "auto_update", "x-proa: {K: '@daily'}", Allowed),
     ("x-proa.readiness", "test interval timeout retries", "x-proa: {readiness: {test: a, interval: 1s, timeout: 1s, retries: 1}}", Allowed),
     ("x-proa.backup", "enabled every max_pause exclude", "volumes: ['./data:/a']\nx-proa: {backup: {enabled: true, every: 1h, max_pause: 1s, exclude: /a/b}}", Allowed),

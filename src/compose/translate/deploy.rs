@@ -22,6 +22,7 @@ pub fn translate(service: &mut Service) {
     restart(service);
     placement(service);
     service.spec.at_most_once = service.node.is_set("x-proa.at_most_once");
+    service.spec.failover_delay_ms = milliseconds(service.node, "x-proa.failover_delay").unwrap_or(0);
     service.spec.update = update_policy(service, "deploy.update_config");
     if service.node.is_set("deploy.rollback_config") {
         service.spec.rollback = Some(update_policy(service, "deploy.rollback_config"));

@@ -21,10 +21,11 @@ pub async fn run(votes: watch::Sender<Votes>) {
     loop {
         let mut suspects = read();
         let mut silent = join_all(suspects.machines.iter().map(|it| is_silent(it.address))).await.into_iter();
-        let current = if suspects.machines.is_empty() { Suspects::default() } else { read() };
+        let current = if suspects.machines.is_empty() { suspects.clone() } else { read() };
         suspects.machines.retain(|it| silent.next() == Some(true) && current.machines.contains(it));
         let quorum = if suspects.machines.is_empty() { 0 } else { current.quorum };
-        let new = Votes { machines: suspects.machines.into_iter().map(|it| it.id).collect(), quorum };
+        let machines = suspects.machines.into_iter().map(|it| it.id).collect();
+        let new = Votes { machines, quorum, standings: current.standings };
         if *votes.borrow() != new {
             votes.send_replace(new);
         }

@@ -8,6 +8,7 @@ use proa_base::ids::MachineId;
 use crate::cluster::{Cluster, remove_inner, remove_member};
 use crate::loss::Memory;
 use crate::requirements::Requirements;
+use crate::suspicion::Standing;
 use crate::unit_name::UnitName;
 
 /// A unit's requirements; `None` if they are unreadable.
@@ -52,7 +53,9 @@ impl Layout {
             self.ranking.remove(&old.rank);
         }
         if let Some(metadata) = cluster.machine_metadata(machine) {
-            let rank = Rank { is_flapping: memory.is_flapping(machine), units: self.load(machine), machine };
+            let is_flapping =
+                memory.is_flapping(machine) || cluster.standing(machine) == Standing::Unreliable;
+            let rank = Rank { is_flapping, units: self.load(machine), machine };
             self.ranking.insert(rank);
             self.usable.insert(machine, Usable { metadata, rank });
         }

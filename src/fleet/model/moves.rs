@@ -12,7 +12,8 @@ use crate::cluster::Cluster;
 use crate::handover::keeps_running;
 use crate::layout::Layout;
 use crate::loss::Memory;
-use crate::service::unit_usage::local_data;
+use crate::service::balance::{self, Shift};
+use crate::service::{features, records::unit_name, unit_usage::local_data};
 use crate::unit_name::UnitName;
 use crate::world::{Search, World};
 
@@ -40,9 +41,17 @@ pub fn of_unit(cluster: &Cluster, name: &UnitName) -> Result<Move, String> {
 
 /// The moves that even out the number of units, as far as that interrupts no unit and reruns no job.
 pub fn rebalance(cluster: &Cluster) -> Vec<Move> {
-    let mut layout = layout(cluster);
+    let (mut layout, mut moves) = (layout(cluster), Vec::new());
+    // An older engine would ignore the eviction of a replica.
+    let shifts = if features::has_releases(cluster) { balance::all(cluster) } else { Vec::new() };
+    for Shift { service, number, from, to } in shifts {
+        let unit = unit_name(&service, number);
+        layout.remove(&unit, from);
+        layout.insert(&unit, &cluster.requirements(&unit).cloned(), to);
+        moves.push(Move { from, units: vec![unit] });
+    }
     let mut sources: BTreeSet<_> = layout.usable.keys().map(|id| (layout.load(*id), *id)).collect();
-    let (mut world, mut moves) = (World::new(cluster, &mut layout, Search::Exhaustive), Vec::new());
+    let mut world = World::new(cluster, &mut layout, Search::Exhaustive);
     let mut tried = BTreeSet::new();
     while let Some((_, from)) = sources.pop_last() {
         let is_running = |unit: &UnitName| {
@@ -111,7 +120,7 @@ fn check_movable(cluster: &Cluster, unit: &UnitName) -> Result<(), String> {
     let file = cluster.known_unit(unit).and_then(|known| cluster.body(known.record.hash));
     let (asks, file) = cluster.requirements(unit).zip(file).ok_or("is unreadable")?;
     if cluster.catalog().replica(unit).is_some() {
-        return Err("is a replica of a service, which rebalances itself".to_owned());
+        return Err("is a replica of a service; use fleetctl rebalance".to_owned());
     }
     if let Some(source) = local_data(file) {
         return Err(format!("writes to the volume {source}, which would stay behind"));

@@ -90,7 +90,12 @@ impl Planner {
         let existed = exists(cluster);
         self.services.invalidate(cluster, &key);
         self.scheduler.dirty_units.extend(held_units(cluster, &key));
+        let judged = |cluster: &Cluster| {
+            if let Key::Machine(id) = key { cluster.judged_by(id).collect() } else { Vec::new() }
+        };
+        self.scheduler.dirty_machines.extend(judged(cluster));
         cluster.apply_parsed(Ok(key.clone()), &event);
+        self.scheduler.dirty_machines.extend(judged(cluster));
         self.scheduler.dirty_units.extend(held_units(cluster, &key));
         self.services.invalidate(cluster, &key);
         let came_or_went = existed != exists(cluster);
@@ -160,6 +165,11 @@ impl Planner {
         let (steps, examined) = self.services.plan(cluster, &is_lost, term, now);
         self.examined += examined;
         steps
+    }
+
+    /// Plans the moves that even out the load, at a slow pace. Call it when the services have no steps.
+    pub fn plan_balance(&mut self, cluster: &Cluster, term: Revision, now: Millis) -> Vec<Step> {
+        self.services.balance(cluster, term, now)
     }
 
     /// The units that are not where they should be, and why.

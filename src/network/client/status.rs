@@ -3,7 +3,7 @@
 use std::{fs, io, net::Ipv4Addr};
 
 use proa_network_model::{
-    fitness::Report,
+    fitness::{Report, UNRELIABLE},
     floating::Role,
     records::Health,
     state::{State, Tunnel},
@@ -44,6 +44,7 @@ pub fn report() -> Result<String, Error> {
             None => "local".to_owned(),
             Some(Tunnel::Blocked(reason)) => format!("blocked: {reason}"),
             Some(_) if state.unreachable.contains(subnet) => "unreachable".to_owned(),
+            Some(_) if state.unreliable.contains(subnet) => "unreliable".to_owned(),
             Some(Tunnel::WireGuard(..)) => "encrypted".to_owned(),
             Some(Tunnel::Cleartext(_)) => "unencrypted".to_owned(),
         };
@@ -52,6 +53,7 @@ pub fn report() -> Result<String, Error> {
     let replicas = state.all_endpoints().map(|(unit, endpoint)| {
         let health = match endpoint.health {
             _ if !state.is_reachable(endpoint.address) => "unreachable",
+            _ if state.cluster.is_replaced(unit, endpoint) => "replaced",
             Health::Healthy | Health::Unhealthy if state.readiness(endpoint) == Some(false) => "not ready",
             Health::Healthy if endpoint.readiness.is_some() => "ready",
             Health::Healthy => "healthy",
@@ -66,7 +68,8 @@ pub fn report() -> Result<String, Error> {
     let floating =
         state.machine.floating_ip.map(|address| format!("\n{}\n", floating_ip(address, state.floating.role)));
     let floating = floating.unwrap_or_default();
-    let faults = read_health().unwrap_or_default().fitness.local_faults();
+    let fitness = read_health().unwrap_or_default().fitness;
+    let faults = fitness.local_faults().chain(fitness.is_unreliable.then_some(UNRELIABLE));
     let faults: String = faults.map(|fault| format!("\ncannot serve traffic: {fault}\n")).collect();
     Ok(format!(
         "{machines}\n{}{faults}{floating}",

@@ -13,6 +13,7 @@ use proa_network_client::netlink::route::Routing;
 use proa_network_client::{Context, Error, STATE_FILE, namespace, ports, status};
 use proa_network_model::floating::{Election, Role, Round, candidates, eligible};
 use proa_network_model::liveness::PROBE_INTERVAL;
+use proa_network_model::message::Message;
 use proa_network_model::protocol::{Interface, Request, Response};
 use proa_network_model::publish::Desired;
 use proa_network_model::rotation::Rotation;
@@ -20,6 +21,7 @@ use proa_network_model::state::{State, Tunnel};
 use proa_network_model::zone::Zone;
 use proa_network_model::{VXLAN_INTERFACE, WIREGUARD_INTERFACE, mesh, readiness};
 use tokio::{
+    signal::unix::{SignalKind, signal},
     sync::{mpsc, oneshot},
     time::{MissedTickBehavior, interval, timeout},
 };
@@ -78,7 +80,7 @@ struct Daemon {
     problem: Option<String>,
 }
 
-/// Runs netd until it is killed. The calling thread blocks on the kernel, so the runtime needs a worker thread.
+/// Runs netd until SIGTERM. The calling thread blocks on the kernel, so the runtime needs a worker thread.
 ///
 /// # Errors
 /// If the kernel cannot be configured. systemd then restarts netd, which resumes from its state file.
@@ -195,8 +197,13 @@ impl Daemon {
         self.repair()?;
         let mut rounds = interval(PROBE_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut termination = signal(SignalKind::terminate()).context("handle signals")?;
         loop {
             tokio::select! {
+                _ = termination.recv() => {
+                    self.peers.send(mesh::broadcast(&self.state, &Message::Goodbye));
+                    return Ok(());
+                }
                 Some(call) = calls.recv() => self.handle(call),
                 Ok(()) = self.store.cluster.changed() => self.store.cluster.mark_changed(),
                 () = self.peers.receive(&self.state) => {}
@@ -287,9 +294,15 @@ impl Daemon {
             self.is_dirty = true;
         }
         self.state.unreachable = unreachable;
-        let lost = self.peers.mesh.liveness.lost();
-        self.is_dirty |= lost != self.state.lost;
-        self.state.lost = lost;
+        let (lost, unreliable) =
+            (self.peers.mesh.liveness.lost(), self.peers.mesh.reliability.avoided(&self.state));
+        for machine in
+            unreliable.difference(&self.state.unreliable).filter_map(|it| self.state.cluster.subnets.get(it))
+        {
+            tracing::warn!("machine {} ({}) loses packets or keeps failing", machine.id, machine.address);
+        }
+        self.is_dirty |= lost != self.state.lost || unreliable != self.state.unreliable;
+        (self.state.lost, self.state.unreliable) = (lost, unreliable);
         self.is_dirty |= self.readiness.advance(&mut self.state, has_store);
         self.save_suspects();
         self.is_dirty |= self.firewall.may_be_damaged();
@@ -300,7 +313,7 @@ impl Daemon {
             let waited = self.pending.iter().map(|pending| pending.since.elapsed()).max();
             self.request(revision, waited.unwrap_or_default());
         }
-        self.monitor.advance(&self.state, &mut self.ingress, self.peers.mesh.awaited.take(), has_store);
+        self.monitor.advance(&self.state, &mut self.ingress, &mut self.peers.mesh, has_store);
         self.elect()?;
         self.ingress.synchronize();
         self.rounds += 1;
@@ -309,7 +322,7 @@ impl Daemon {
 
     /// Tells fleetd which machines have failed. A write that fails is repeated in the next round.
     fn save_suspects(&mut self) {
-        let suspects = self.peers.mesh.liveness.suspects(&self.state);
+        let suspects = self.peers.mesh.suspects(&self.state);
         if self.suspects.as_ref() != Some(&suspects) {
             self.suspects =
                 file::replace(Path::new(suspicion::FILE), &json(&suspects)).ok().map(|()| suspects);
@@ -336,6 +349,7 @@ impl Daemon {
         if self.election.floating != state.floating {
             self.apply()?;
         }
+        let packets = packets.repeat(self.peers.mesh.reliability.copies());
         self.arp.iter().for_each(|arp| packets.iter().for_each(|packet| arp.send(*packet, fitness)));
         if let Some(age_rounds) = self.election.leaving_rounds() {
             self.peers.give_notice(&self.state, age_rounds);

@@ -6,7 +6,7 @@ use proa_base::{file, machine::uptime_s};
 use proa_network_client::{HEALTH_FILE, STOPPING_FILE, status};
 use proa_network_model::fitness::{self, Fitness, Report};
 use proa_network_model::watchdog::{Probe, Repair, Watchdog};
-use proa_network_model::{health_check, state::State};
+use proa_network_model::{health_check, mesh::Mesh, state::State};
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -46,8 +46,8 @@ impl Monitor {
         self.report.fitness
     }
 
-    /// One round. `awaited` is the highest revision that other machines have asked for in it.
-    pub fn advance(&mut self, state: &State, ingress: &mut Ingress, awaited: Option<i64>, has_store: bool) {
+    /// One round.
+    pub fn advance(&mut self, state: &State, ingress: &mut Ingress, mesh: &mut Mesh, has_store: bool) {
         self.rounds = self.rounds.saturating_add(1);
         self.probe(ingress);
         let (old, proxy, dns) = (self.report.fitness, &self.proxy.1, &self.dns.1);
@@ -59,9 +59,10 @@ impl Monitor {
             is_starting: old.is_starting && !has_started,
             lacks_proxy: is_faulty(proxy, old.lacks_proxy),
             lacks_dns: is_faulty(dns, old.lacks_dns),
-            is_stale: self.report.lag.advance(awaited, state.cluster.revision, has_store),
+            is_stale: self.report.lag.advance(mesh.awaited.take(), state.cluster.revision, has_store),
             missing_services: fitness::missing_services(state),
             is_isolated: !state.peers.is_empty() && state.reachable().next().is_none(),
+            is_unreliable: mesh.reliability.is_blamed(state),
         };
         if new.reason() != old.reason() {
             match new.reason() {

@@ -56,7 +56,7 @@ impl Peers {
             let Ok((length, from)) = self.icmp.recv_from(&mut packet) else { break };
             // The type follows the IP header. A request would prove only one direction.
             if let (Some(subnet), Some(0)) = (sender(from, state), packet[..length].get(20)) {
-                self.mesh.liveness.responded(subnet);
+                self.mesh.responded(subnet);
             }
         }
         let packets = self.mesh.advance(state, is_store_current);

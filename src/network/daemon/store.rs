@@ -1,10 +1,10 @@
 //! Mirrors the records from the store, and publishes this machine's.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, time::Duration, time::Instant};
 
 use futures_util::{FutureExt, StreamExt, stream};
 use proa_etcd_api::mvccpb::{KeyValue, event::EventType};
-use proa_etcd_client::{Client, Delivery, Watch, WatchItem, prefix_range, txn};
+use proa_etcd_client::{Client, Delivery, Error as StoreError, Watch, WatchItem, prefix_range, txn};
 use proa_network_client::Error;
 use proa_network_model::publish::{self, Desired, Expiry, Transaction};
 use proa_network_model::range::Subnet;
@@ -18,9 +18,17 @@ use crate::config::Config;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
+/// The time for a watch to resume once the store responds.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two passes, as a multiple of the time of one. The daemon's work for a pass is longer still.
+const GATHER_RATIO: u32 = 50;
+/// A shorter pause is left out, so that a small cluster follows each change at once.
+const MIN_GATHER: Duration = Duration::from_millis(50);
+const MAX_GATHER: Duration = Duration::from_millis(500);
+const RESTORED: &str = "the store's revision has decreased";
 /// Small, because a service's record includes its history.
 const SERVICES_PER_PAGE: i64 = 100;
-/// Large, because the store counts all remaining keys for each page, and every machine reads them after an outage.
+/// Large, because the store counts all remaining keys for each page.
 const OWN_RECORDS_PER_PAGE: i64 = 10_000;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -43,6 +51,7 @@ struct Task {
     desired: watch::Receiver<Desired>,
     expired: watch::Receiver<Vec<(Subnet, Expiry)>>,
     cluster: watch::Sender<Option<Cluster>>,
+    has_failed: bool,
 }
 
 /// A client with fleetd's settings.
@@ -63,6 +72,7 @@ impl Store {
             desired: store.desired.subscribe(),
             expired: store.expired.subscribe(),
             cluster: sender,
+            has_failed: false,
         };
         tokio::spawn(task.run());
         Ok(store)
@@ -71,42 +81,95 @@ impl Store {
 
 impl Task {
     async fn run(mut self) {
-        let mut is_first = true;
         loop {
             let Err(error) = self.follow().await;
-            if self.cluster.send_replace(None).is_some() || is_first {
-                tracing::warn!("cannot synchronize with the store; keeping the current routes: {error}");
-            }
-            is_first = false;
+            self.report(&error);
             sleep(RETRY_INTERVAL).await;
         }
     }
 
+    /// Tells the daemon that the records are not current, and logs that once.
+    fn report(&mut self, error: &Failure) {
+        if self.cluster.send_replace(None).is_some() | !std::mem::replace(&mut self.has_failed, true) {
+            tracing::warn!("cannot synchronize with the store; keeping the current routes: {error}");
+        }
+    }
+
+    /// Reads all records once. The watches resume after an outage, so only lost history ends this.
     async fn follow(&mut self) -> Result<Infallible, Failure> {
         let mut cluster = Cluster::default();
         let services = format!("{}services/", self.fleet_prefix);
         let (own, loaded) = self.load(PREFIX, OWN_RECORDS_PER_PAGE, &mut cluster).await?;
         let mut changes = stream::select(own, self.load(&services, SERVICES_PER_PAGE, &mut cluster).await?.0);
         cluster.revision = loaded;
+        loop {
+            let Err(error) = self.synchronize(&mut changes, &mut cluster).await;
+            if !matches!(error.downcast_ref(), Some(StoreError::Unavailable { .. })) {
+                return Err(error);
+            }
+            self.report(&error);
+            self.catch_up(&mut changes, &mut cluster).await?;
+        }
+    }
+
+    async fn synchronize(
+        &mut self,
+        changes: &mut Changes,
+        cluster: &mut Cluster,
+    ) -> Result<Infallible, Failure> {
         let mut maintenance = interval(MAINTENANCE_INTERVAL);
         maintenance.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let started = Instant::now();
             while let Some(item) = changes.next().now_or_never() {
-                self.record(item, &mut cluster)?;
+                self.record(item, cluster)?;
             }
-            if self.cluster.borrow().as_ref() != Some(&cluster) {
+            if self.cluster.borrow().as_ref() != Some(cluster) {
                 self.cluster.send_replace(Some(cluster.clone()));
             }
-            let transaction = publish::plan(&self.desired.borrow_and_update(), &cluster);
+            let transaction = publish::plan(&self.desired.borrow_and_update(), cluster);
             if !transaction.writes.is_empty() {
-                self.write(transaction, &mut changes, &mut cluster).await?;
+                self.write(transaction, changes, cluster).await?;
                 continue;
             }
+            // A pass takes time in proportion to the cluster, so a large one gathers its changes.
+            let gather = Some(started.elapsed() * GATHER_RATIO).filter(|it| *it >= MIN_GATHER);
             tokio::select! {
-                item = changes.next() => self.record(item, &mut cluster)?,
+                item = changes.next() => {
+                    self.record(item, cluster)?;
+                    if let Some(gather) = gather {
+                        sleep(gather.min(MAX_GATHER)).await;
+                    }
+                }
                 changed = self.desired.changed() => changed?,
-                _ = maintenance.tick() => self.maintain(&cluster).await?,
+                _ = maintenance.tick() => self.maintain(changes, cluster).await?,
             }
+        }
+    }
+
+    /// Waits until the store responds again, and both watches have reached its revision.
+    async fn catch_up(&self, changes: &mut Changes, cluster: &mut Cluster) -> Result<(), Failure> {
+        loop {
+            sleep(RETRY_INTERVAL).await;
+            let Ok(current) = self.client.range(txn::one(PREFIX)).await else { continue };
+            let current = current.header.map_or(0, |header| header.revision);
+            if current < cluster.revision {
+                return Err(RESTORED.into());
+            }
+            let (own, services) = changes.get_mut();
+            for watch in [own, services] {
+                let reached = async {
+                    loop {
+                        watch.request_progress();
+                        let Ok(item) = timeout(RETRY_INTERVAL, watch.next()).await else { continue };
+                        if self.record(item, cluster)? >= current {
+                            return Ok::<_, Failure>(());
+                        }
+                    }
+                };
+                timeout(CATCH_UP_TIMEOUT, reached).await.map_err(|_| "the watch has stalled")??;
+            }
+            return Ok(());
         }
     }
 
@@ -123,12 +186,17 @@ impl Task {
         Ok((self.client.watch(start, end, revision + 1), revision))
     }
 
-    fn record(&self, item: Option<WatchItem>, cluster: &mut Cluster) -> Result<(), Failure> {
-        for (kind, record) in Delivery::of(item)?.changes {
+    /// Returns the revision that the item's watch has reached, or 0.
+    fn record(&self, item: Option<WatchItem>, cluster: &mut Cluster) -> Result<i64, Failure> {
+        if matches!(item, Some(WatchItem::Begun { revision }) if revision < cluster.revision) {
+            return Err(RESTORED.into());
+        }
+        let Delivery { revision, changes } = Delivery::of(item)?;
+        for (kind, record) in changes {
             let value = (kind == EventType::Put).then_some(&record.value[..]);
             self.update(cluster, &record.key, value, record.mod_revision);
         }
-        Ok(())
+        Ok(revision)
     }
 
     fn update(&self, cluster: &mut Cluster, key: &[u8], value: Option<&[u8]>, revision: i64) {
@@ -163,11 +231,14 @@ impl Task {
         }
     }
 
-    /// Detects a store that was restored from a snapshot, and deletes expired records.
-    async fn maintain(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let response = self.client.range(txn::one(PREFIX)).await?;
-        if response.header.is_some_and(|header| header.revision < cluster.revision) {
-            return Err("the store's revision has decreased".into());
+    /// Detects a store that is down or was restored from a snapshot, and deletes expired records.
+    async fn maintain(&self, changes: &mut Changes, cluster: &mut Cluster) -> Result<(), Failure> {
+        let (own, _) = changes.get_mut();
+        own.request_progress();
+        // Only a member with a leader serves a watch.
+        match timeout(self.request_timeout, own.next()).await {
+            Ok(item) => drop(self.record(item, cluster)?),
+            Err(_) => drop(self.client.range(txn::one(PREFIX)).await?),
         }
         let expired = self.expired.borrow().clone();
         for (subnet, expiry) in expired {

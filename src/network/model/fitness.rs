@@ -19,6 +19,8 @@ const MAX_LAG_ROUNDS: u32 = 8;
 /// The rounds after which a revision that a working store does not deliver is forgotten, one minute. The store
 /// has then been restored from a snapshot. A lost connection to the store is noticed sooner.
 const FORGET_ROUNDS: u32 = 150;
+/// The text of [`Fitness::is_unreliable`], for users.
+pub const UNRELIABLE: &str = "the machine loses packets or keeps failing";
 
 /// The faults of one machine. The default has none, and the fitter of two machines sorts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,8 @@ pub struct Fitness {
     pub missing_services: u16,
     /// There are other machines, and it reaches none.
     pub is_isolated: bool,
+    /// Another machine finds that it loses packets or keeps failing.
+    pub is_unreliable: bool,
 }
 
 impl Fitness {
@@ -51,8 +55,9 @@ impl Fitness {
             is_stale,
             missing_services,
             is_isolated,
+            is_unreliable,
         } = self;
-        let flags = [is_stopping, is_starting, lacks_proxy, lacks_dns, is_stale, is_isolated];
+        let flags = [is_stopping, is_starting, lacks_proxy, lacks_dns, is_stale, is_isolated, is_unreliable];
         flags
             .into_iter()
             .zip(16..)
@@ -61,10 +66,19 @@ impl Fitness {
 
     /// The inverse of [`Self::encode`]. Unknown bits are ignored.
     pub fn decode(bits: u32) -> Self {
-        let [is_stopping, is_starting, lacks_proxy, lacks_dns, is_stale, is_isolated] =
-            [16, 17, 18, 19, 20, 21].map(|bit| bits >> bit & 1 == 1);
+        let [is_stopping, is_starting, lacks_proxy, lacks_dns, is_stale, is_isolated, is_unreliable] =
+            [16, 17, 18, 19, 20, 21, 22].map(|bit| bits >> bit & 1 == 1);
         let missing_services = bits as u16;
-        Self { is_stopping, is_starting, lacks_proxy, lacks_dns, is_stale, missing_services, is_isolated }
+        Self {
+            is_stopping,
+            is_starting,
+            lacks_proxy,
+            lacks_dns,
+            is_stale,
+            missing_services,
+            is_isolated,
+            is_unreliable,
+        }
     }
 
     /// The faults that cannot be another machine's, for users.
@@ -82,13 +96,16 @@ impl Fitness {
         (self.is_stopping.then_some("the machine is shutting down"))
             .or(self.is_starting.then_some("the machine is starting"))
             .or(self.local_faults().next())
+            .or(self.is_unreliable.then_some(UNRELIABLE))
             .or((self.missing_services > 0).then_some("some services are unreachable"))
             .or(self.is_isolated.then_some("no other machine is reachable"))
     }
 
     /// The last element keeps the order consistent with equality.
     fn rank(self) -> impl Ord {
-        let faults = self.local_faults().count() + usize::from(self.missing_services > 0);
+        let faults = self.local_faults().count()
+            + usize::from(self.missing_services > 0)
+            + usize::from(self.is_unreliable);
         (self.is_stopping, self.is_starting, faults, self.missing_services, self.is_isolated, self.encode())
     }
 }

@@ -171,7 +171,9 @@ impl Election {
         let is_vacated =
             self.floating.previous.is_some() && self.notice_age < NOTICE_ROUNDS + DEFERENCE_ROUNDS;
         let base = if is_vacated { 1 } else { TAKEOVER_ROUNDS };
-        let deference = if self.since_fitter.is_some() { DEFERENCE_ROUNDS } else { 0 };
+        // An unreliable machine may have missed the fitter ones' probes, as it has the holder's responses.
+        let deference =
+            if self.since_fitter.is_some() || round.fitness.is_unreliable { DEFERENCE_ROUNDS } else { 0 };
         // Packets are relayed to only one previous holder.
         let is_superseded = round.notice.is_some_and(|it| (1..self.since_change).contains(&it.age_rounds));
         let turn = base + deference + RANK_ROUNDS * (round.rank as u32 + u32::from(round.is_isolated));

@@ -30,6 +30,7 @@ pub mod publish;
 pub mod range;
 pub mod readiness;
 pub mod records;
+pub mod reliability;
 pub mod reset;
 pub mod rotation;
 pub mod ruleset;

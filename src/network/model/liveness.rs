@@ -32,6 +32,8 @@ const RETRIED: usize = 8;
 const REPORT_PROBES: u32 = 4;
 /// Consecutive lost probes that take a machine out of rotation: 2.4 to 2.8 s after it fails.
 const MAX_LOST: u32 = 6;
+/// Those that count as a failure in its record. By then, a machine that is cut off itself has lost all others.
+const FAILURE_PROBES: u32 = MAX_LOST + 3;
 /// The uncounted probes of a sweep, 5.2 s. The tunnel may be idle, and WireGuard repeats a handshake after 5 s.
 const HANDSHAKE_PROBES: u32 = 13;
 /// The time for a new tunnel to come up, 10 s. WireGuard repeats a handshake after 5 s.
@@ -73,6 +75,10 @@ struct Peer {
 impl Peer {
     fn is_unreachable(self) -> bool {
         self.outstanding > MAX_LOST
+    }
+
+    fn has_failed_recently(self) -> bool {
+        self.is_unreachable() && self.outstanding < ENDPOINT_EXPIRY_PROBES
     }
 }
 
@@ -195,6 +201,29 @@ impl Liveness {
         self.peers.iter().filter(|(_, peer)| peer.is_unreachable()).map(|(subnet, _)| *subnet).collect()
     }
 
+    /// The machines that get a probe in every round.
+    pub fn monitored(&self, state: &State) -> Vec<Subnet> {
+        match Topology::of(state) {
+            Topology::FullMesh => self.peers.iter().filter(|it| it.1.has_responded).map(|it| *it.0).collect(),
+            Topology::Sparse => {
+                self.monitored.iter().copied().filter(|it| self.peers[it].has_responded).collect()
+            }
+        }
+    }
+
+    /// The machines whose failure becomes certain in this round, unless the fault is probably this machine's.
+    pub fn newly_failed(&self) -> Vec<Subnet> {
+        let failed = self.peers.iter().filter(|(_, it)| it.has_responded && it.outstanding == FAILURE_PROBES);
+        let failed = Vec::from_iter(failed.map(|it| *it.0));
+        if failed.is_empty() || self.majority().is_some() { failed } else { Vec::new() }
+    }
+
+    /// The number of machines on this one's side, if those that have recently failed are fewer.
+    fn majority(&self) -> Option<usize> {
+        let near = 1 + self.peers.values().filter(|it| !it.is_unreachable()).count();
+        (near > self.peers.values().filter(|it| it.has_failed_recently()).count()).then_some(near)
+    }
+
     /// The machines whose connections are not worth waiting for.
     pub fn lost(&self) -> BTreeSet<Subnet> {
         self.peers
@@ -225,22 +254,22 @@ impl Liveness {
     /// A machine that has never responded may still be booting after a power failure. And if this machine does not
     /// reach a majority, the fault is probably on its own side.
     pub fn suspects(&self, state: &State) -> Suspects {
-        let is_recent = |it: &Peer| it.is_unreachable() && it.outstanding < ENDPOINT_EXPIRY_PROBES;
-        let near = 1 + self.peers.values().filter(|it| !it.is_unreachable()).count();
-        if near <= self.peers.values().filter(|it| is_recent(it)).count() {
-            return Suspects::default();
-        }
+        let Some(near) = self.majority() else { return Suspects::default() };
         let monitors = if Topology::of(state) == Topology::Sparse { MONITORED.min(near) } else { near };
         let mut passed = 0;
         let monitored = self.ring(state.subnet).take_while(|(_, peer)| {
             passed += usize::from(!peer.is_unreachable());
             passed < monitors
         });
-        let failed = monitored.filter(|(_, peer)| peer.has_responded && is_recent(peer));
+        let failed = monitored.filter(|(_, peer)| peer.has_responded && peer.has_failed_recently());
         let machines: Vec<_> = failed
             .filter_map(|(subnet, _)| state.cluster.subnets.get(&subnet))
             .map(|it| Suspect { id: it.id.clone(), address: it.address })
             .collect();
-        Suspects { quorum: if machines.is_empty() { 0 } else { monitors / 2 + 1 }, machines }
+        Suspects {
+            quorum: if machines.is_empty() { 0 } else { monitors / 2 + 1 },
+            machines,
+            ..Suspects::default()
+        }
     }
 }

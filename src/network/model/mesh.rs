@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use proa_fleet_model::suspicion::Suspects;
+
 use crate::{
     confirmation::{Confirmations, Outbox},
     floating::Notice,
@@ -9,6 +11,7 @@ use crate::{
     message::Message,
     range::Subnet,
     readiness,
+    reliability::Reliability,
     state::State,
 };
 
@@ -26,6 +29,8 @@ pub struct Packets {
 pub struct Mesh {
     /// The results of the probes.
     pub liveness: Liveness,
+    /// Their record over time.
+    pub reliability: Reliability,
     /// The confirmations of store revisions.
     pub confirmations: Confirmations,
     /// The newest of the unread notices that a machine is leaving.
@@ -36,7 +41,8 @@ pub struct Mesh {
     pub announcements: BTreeMap<Subnet, Vec<u8>>,
 }
 
-fn broadcast(state: &State, message: &Message) -> Outbox {
+/// One message for each machine to which there is a tunnel.
+pub fn broadcast(state: &State, message: &Message) -> Outbox {
     state.connected().map(|subnet| (subnet, message.clone())).collect()
 }
 
@@ -51,7 +57,17 @@ impl Mesh {
     /// Begins a round. `is_store_current` tells whether the records are up to date.
     pub fn advance(&mut self, state: &State, is_store_current: bool) -> Packets {
         self.confirmations.advance();
-        let (round, mut messages) = (self.liveness.advance(state), announce(state));
+        let (mut round, mut messages) = (self.liveness.advance(state), announce(state));
+        let (monitored, failed) = (self.liveness.monitored(state), self.liveness.newly_failed());
+        round.probes.extend(self.reliability.advance(state, &monitored, &failed));
+        let (unreliable, is_for_all) = self.reliability.to_report(state);
+        let verdict = Message::Unreliable(unreliable.clone());
+        // In a small cluster, each machine has its own evidence.
+        if is_for_all && !unreliable.is_empty() && Topology::of(state) == Topology::Sparse {
+            messages.extend(broadcast(state, &verdict));
+        } else {
+            messages.extend(unreliable.into_iter().map(|subnet| (subnet, verdict.clone())));
+        }
         if !round.reports.is_empty() {
             messages.extend(broadcast(state, &Message::Report(round.reports)));
         }
@@ -60,6 +76,24 @@ impl Mesh {
             messages.extend(uncertain.map(|subnet| (subnet, Message::ReadinessRequest)));
         }
         Packets { probes: round.probes, messages }
+    }
+
+    /// Records the response to a probe.
+    pub fn responded(&mut self, subnet: Subnet) {
+        self.liveness.responded(subnet);
+        self.reliability.responded(subnet);
+    }
+
+    /// This machine's verdicts for the scheduler.
+    pub fn suspects(&self, state: &State) -> Suspects {
+        let monitored = self.liveness.monitored(state);
+        let standings = self
+            .reliability
+            .standings()
+            .filter(|(it, _)| monitored.contains(it) && !state.unreachable.contains(it));
+        let standings = standings
+            .filter_map(|(it, standing)| Some((state.cluster.subnets.get(&it)?.id.clone(), standing)));
+        Suspects { standings: standings.collect(), ..self.liveness.suspects(state) }
     }
 
     /// Records a message, and returns the immediate responses.
@@ -86,6 +120,8 @@ impl Mesh {
             Message::ReadinessRequest => {
                 packets.messages.extend(readiness::encode(state).map(|it| (sender, Message::Readiness(it))));
             }
+            Message::Unreliable(all) => self.reliability.heard(sender, &all),
+            Message::Goodbye => self.reliability.said_goodbye(sender),
             Message::Report(silent) => {
                 packets
                     .probes

@@ -31,6 +31,10 @@ pub enum Message {
     GroupRequest(i64),
     /// A revision, and the members of the sender's group that have applied it and have the receiver in rotation.
     GroupConfirmation(i64, Vec<Subnet>),
+    /// Machines that the sender finds unreliable.
+    Unreliable(Vec<Subnet>),
+    /// The sender's netd is stopping, so a failure that follows is a planned one.
+    Goodbye,
 }
 
 impl Message {
@@ -46,6 +50,8 @@ impl Message {
             Self::Report(silent) => (6, 0, list(silent)),
             Self::GroupRequest(revision) => (7, *revision, Vec::new()),
             Self::GroupConfirmation(revision, members) => (8, *revision, list(members)),
+            Self::Unreliable(all) => (9, 0, list(all)),
+            Self::Goodbye => (10, 0, Vec::new()),
         };
         [&[kind][..], &number.to_be_bytes(), &body].concat()
     }
@@ -64,6 +70,8 @@ impl Message {
             6 => Self::Report(list()),
             7 => Self::GroupRequest(number),
             8 => Self::GroupConfirmation(number, list()),
+            9 => Self::Unreliable(list()),
+            10 => Self::Goodbye,
             _ => return None,
         })
     }
@@ -89,6 +97,7 @@ mod mutation {
             Message::Confirmation(9, subnets.clone()),
             Message::Readiness(vec![1, 2, 3, 4]),
             Message::Report(subnets.clone()),
+            Message::Unreliable(subnets.clone()),
             Message::GroupConfirmation(9, subnets),
         ];
         proa_test_mutation::check_bytes(10_000, &messages.map(|it| it.encode()), |datagram| {

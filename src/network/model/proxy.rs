@@ -108,7 +108,7 @@ pub fn wanted_records(state: &State) -> BTreeSet<SecretId> {
 /// new one is healthy.
 fn claims(state: &State) -> BTreeMap<String, Claim<'_>> {
     let mut candidates = Candidates::new();
-    for (_, endpoint) in state.all_endpoints() {
+    for endpoint in state.live_endpoints() {
         for route in &endpoint.definition.network.routes {
             let Some((tier, port)) = tier(state, endpoint).zip(route.port) else { continue };
             let key = (route.url(), &endpoint.service, route.strip_prefix, &route.policy);

@@ -13,7 +13,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use proa_fleet_model::service::{name::Name, network::Network};
+use proa_fleet_model::service::{name::Name, network::Network, records::replica_key};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -68,6 +68,8 @@ struct Deployment {
     stable: Option<u32>,
     replicas: Option<u32>,
     global: Option<bool>,
+    #[serde(default)]
+    replaced: BTreeSet<u32>,
 }
 
 /// A replica's health.
@@ -172,6 +174,9 @@ pub struct Cluster {
     /// The services that are known to have one replica, except during its replacement.
     #[serde(default)]
     pub single: BTreeSet<Name>,
+    /// The instance numbers of each service that were replaced while their machines may not have heard it.
+    #[serde(default)]
+    pub replaced: BTreeMap<Name, BTreeSet<u32>>,
 }
 
 impl Cluster {
@@ -188,8 +193,10 @@ impl Cluster {
                 let name: Name = serde_json::from_value(service.into())?;
                 self.deploying.remove(&name);
                 self.single.remove(&name);
+                self.replaced.remove(&name);
                 if let Some(it) = value.and_then(|value| serde_json::from_slice::<Deployment>(value).ok()) {
                     self.deploying.extend((it.stable != Some(it.target)).then(|| name.clone()));
+                    self.replaced.extend((!it.replaced.is_empty()).then(|| (name.clone(), it.replaced)));
                     self.single.extend((it.replicas == Some(1) && it.global == Some(false)).then_some(name));
                 }
                 set(&mut self.services, service, value)
@@ -219,6 +226,14 @@ impl Cluster {
             }
         }
         kept
+    }
+
+    /// Whether the scheduler has replaced a unit, whatever its machine has published.
+    pub fn is_replaced(&self, unit: &str, endpoint: &Endpoint) -> bool {
+        self.replaced.get(&endpoint.service).is_some_and(|numbers| {
+            let number = unit.parse().ok().and_then(|it| replica_key(&it));
+            number.is_some_and(|(_, it)| numbers.contains(&it))
+        })
     }
 
     /// The stored endpoints of a machine.

@@ -90,6 +90,8 @@ pub struct Flow {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tier {
     Healthy,
+    /// Healthy, on a machine that loses packets or keeps failing.
+    Unreliable,
     Unhealthy,
     /// Better than a refusal: the client's retransmissions outlast a short network failure.
     Unreachable,
@@ -103,6 +105,9 @@ pub(crate) fn tier(state: &State, endpoint: &Endpoint) -> Option<Tier> {
         (Health::Draining, _) => None,
         (_, true) if readiness == Some(false) => None,
         (_, false) if readiness.is_some() => None,
+        (Health::Healthy, true) if state.unreliable.contains(&Subnet::of(endpoint.address)) => {
+            Some(Tier::Unreliable)
+        }
         (Health::Healthy, true) => Some(Tier::Healthy),
         (Health::Unhealthy, true) => Some(Tier::Unhealthy),
         (Health::Healthy | Health::Unhealthy, false) => Some(Tier::Unreachable),
@@ -126,9 +131,9 @@ impl Rotation {
     /// Chooses the backends.
     pub fn choose(state: &State) -> Self {
         let (mut services, mut ports) = (Candidates::new(), Candidates::new());
-        let mut endpoints = BTreeMap::new();
-        for (_, endpoint) in state.all_endpoints() {
-            endpoints.insert(endpoint.address, state.is_reachable(endpoint.address));
+        let endpoints =
+            state.all_endpoints().map(|(_, it)| (it.address, state.is_reachable(it.address))).collect();
+        for endpoint in state.live_endpoints() {
             let Some(tier) = tier(state, endpoint) else { continue };
             let has_address = !endpoint.definition.network.networks.is_empty();
             if let Some(address) = state.service_address(&endpoint.service).filter(|_| has_address) {

@@ -45,6 +45,9 @@ pub struct State {
     /// Those of them that have been unreachable for too long to wait for.
     #[serde(default)]
     pub lost: BTreeSet<Subnet>,
+    /// The machines that lose packets or keep failing.
+    #[serde(default)]
+    pub unreliable: BTreeSet<Subnet>,
     /// The ready replicas of other machines, where that is newer than their records.
     #[serde(default)]
     pub announcements: BTreeMap<Subnet, Announcement>,
@@ -106,7 +109,7 @@ impl State {
     /// The state of a machine without replicas.
     pub fn new(machine: Machine, subnet: Subnet, cluster: Cluster) -> Self {
         let (endpoints, peers, unreachable, announcements, floating) = Default::default();
-        let (is_behind_nat, ports, lost) = Default::default();
+        let (is_behind_nat, ports, lost, unreliable) = Default::default();
         Self {
             machine,
             subnet,
@@ -117,6 +120,7 @@ impl State {
             ports,
             unreachable,
             lost,
+            unreliable,
             announcements,
             floating,
         }
@@ -150,6 +154,14 @@ impl State {
             Some(endpoints.iter().filter(move |(_, endpoint)| Subnet::of(endpoint.address) == subnet))
         });
         self.endpoints.iter().chain(remote.flatten())
+    }
+
+    /// Those that may get new connections: they are not about to stop, and the scheduler has not replaced them.
+    pub fn live_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        let is_live = |(unit, it): &(&String, &Endpoint)| {
+            it.health != Health::Draining && !self.cluster.is_replaced(unit, it)
+        };
+        self.all_endpoints().filter(is_live).map(|it| it.1)
     }
 
     /// Each service's current configuration, and those that its replicas run.

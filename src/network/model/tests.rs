@@ -56,12 +56,36 @@ fn two_replicas(local: Health, remote: Health) -> State {
         definition: service("shop", json!({ "networks": { "front": { "names": ["Web"] } }, "ports": ports })),
     };
     let mut state = State::new(machine("a"), LOCAL, Cluster::default());
-    state.endpoints.insert("web@1".into(), endpoint("10.212.16.2", local));
-    state.cluster.endpoints.insert("b".into(), [("web@2".into(), endpoint("10.212.17.2", remote))].into());
+    state.endpoints.insert("web@1.service".into(), endpoint("10.212.16.2", local));
+    state
+        .cluster
+        .endpoints
+        .insert("b".into(), [("web@2.service".into(), endpoint("10.212.17.2", remote))].into());
     state.cluster.subnets = [(LOCAL, machine("a")), (REMOTE, machine("b"))].into();
     state.cluster.addresses.insert("web".parse().unwrap(), 9);
     state.peers.insert(REMOTE, Tunnel::choose(&machine("a"), &machine("b")));
     state
+}
+
+#[test]
+fn unreliable_machines_are_the_last_resort_and_replaced_replicas_are_none() {
+    #[rustfmt::skip]
+    let cases = [
+        (Health::Healthy,   false, "[]",  "16.2 17.2"),
+        (Health::Healthy,   true,  "[]",  "16.2"),
+        (Health::Unhealthy, true,  "[]",  "17.2"),
+        (Health::Healthy,   false, "[2]", "16.2"),
+        (Health::Unhealthy, false, "[2]", "16.2"),
+        (Health::Healthy,   true,  "[1]", "17.2"),
+    ];
+    for (local, is_unreliable, replaced, want) in cases {
+        let mut state = two_replicas(local, Health::Healthy);
+        state.unreliable.extend(is_unreliable.then_some(REMOTE));
+        state.cluster.replaced.insert("web".parse().unwrap(), serde_json::from_str(replaced).unwrap());
+        let backends = Rotation::choose(&state).services.into_values().flatten();
+        let backends = Vec::from_iter(backends.map(|it| it.to_string().replace("10.212.", "")));
+        assert_eq!(backends.join(" "), want, "{local:?}, {is_unreliable}, {replaced}");
+    }
 }
 
 fn commit(transaction: &Transaction, cluster: &mut Cluster) {
@@ -266,10 +290,11 @@ fn a_replica_finds_itself_under_its_services_name_and_its_peers_under_their_host
         let others = if has_siblings { service_address.clone() } else { BTreeSet::new() };
         assert_eq!(resolve(&state, "web"), Resolution::Own(own, others), "{fields}");
     }
-    state.set_readiness("web@1", true).unwrap();
+    state.set_readiness("web@1.service", true).unwrap();
     assert_eq!(resolve(&state, "web"), Resolution::Addresses(service_address));
 
-    state.cluster.endpoints.get_mut("b").unwrap().get_mut("web@2").unwrap().hostname = Some("Node-2".into());
+    state.cluster.endpoints.get_mut("b").unwrap().get_mut("web@2.service").unwrap().hostname =
+        Some("Node-2".into());
     assert_eq!(resolve(&state, "node-2"), Resolution::Addresses([[10, 212, 17, 2].into()].into()));
     state.unreachable.insert(REMOTE);
     assert_eq!(resolve(&state, "node-2"), Resolution::Forward(Vec::new()));
@@ -302,8 +327,8 @@ fn rules_contain_no_user_text_and_a_change_touches_only_its_chains() {
     state.attach("evil", "evil".parse().unwrap(), definition, Default::default()).unwrap();
     let before = table(&state);
     assert!(!before.render().contains("evil"));
-    state.set_health("web@1", Health::Draining).unwrap();
-    state.set_health("web@1", Health::Healthy).unwrap();
+    state.set_health("web@1.service", Health::Draining).unwrap();
+    state.set_health("web@1.service", Health::Healthy).unwrap();
     let change = table(&state).render_change(&before);
     assert_eq!(change.lines().count(), 6, "{change}");
     assert!(change.ends_with("service-10.212.0.9 dnat to 10.212.17.2\n"), "{change}");

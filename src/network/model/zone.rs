@@ -9,7 +9,7 @@ use proa_fleet_model::service::{name::Name, network::Network};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    records::{Endpoint, Health, Service},
+    records::{Endpoint, Service},
     state::State,
 };
 
@@ -91,8 +91,8 @@ impl Zone {
             zone.add_replica(definition, ANY_SLOT, None);
         }
         // Includes unhealthy replicas: members of a clustered application become healthy by finding each other.
-        for (_, endpoint) in state.all_endpoints() {
-            if endpoint.health != Health::Draining && state.is_reachable(endpoint.address) {
+        for endpoint in state.live_endpoints() {
+            if state.is_reachable(endpoint.address) {
                 zone.add("tasks.", &endpoint.definition, Some(endpoint.address));
                 if endpoint.slot.is_none() {
                     zone.add_hostname(endpoint);

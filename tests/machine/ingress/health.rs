@@ -3,6 +3,7 @@
 use std::{
     io::{BufReader, ErrorKind, Read, Write},
     net::TcpStream,
+    thread::sleep,
     time::{Duration, Instant},
 };
 
@@ -107,6 +108,26 @@ fn requests_succeed_within_10_s_of_a_fault_on_the_holder() {
     frozen_daemons_are_restarted(&cluster, bound);
     the_address_leaves_a_broken_proxy_unless_all_are_broken(&cluster, bound);
     (0..3).for_each(|_| the_address_leaves_a_broken_tunnel(&cluster, bound));
+}
+
+#[test]
+#[ignore = "measures speed: make prove"]
+fn traffic_avoids_a_holder_that_loses_half_of_its_packets() {
+    let Some(cluster) = start() else { return };
+    let machine = &cluster.machines[holder(&cluster)];
+    machine.ask(
+        "nft 'add table netdev fault; add chain netdev fault input { type filter hook ingress device eth0 priority 0; }; \
+         add rule netdev fault input numgen random mod 100 < 50 drop'",
+    );
+    sleep(Duration::from_secs(10));
+    let ((), samples) = traffic::record(ADDRESSES, || sleep(Duration::from_secs(30)));
+    let failed =
+        samples.iter().filter(|it| it.result.is_err() || it.latency > Duration::from_secs(2)).count();
+    println!("{failed} of {} requests failed or took more than 2 s", samples.len());
+    assert!(failed * 100 <= samples.len());
+    machine.ask("nft delete table netdev fault");
+    wait_for_finding(machine, "unreliable-machine");
+    wait_until_all_pass(&cluster);
 }
 
 fn frozen_daemons_are_restarted(cluster: &Cluster, bound: Option<Duration>) {

@@ -7,7 +7,8 @@ use std::{
 
 use proa_test_support::{
     demo,
-    etcd::wait_for,
+    etcd::{wait_for, wait_within},
+    traffic,
     userland::{Cluster, Machine},
 };
 
@@ -126,6 +127,8 @@ fn only_a_dead_machine_loses_its_replicas_before_its_lease_expires() {
 fn wait_for_spread(cluster: &Cluster) {
     cluster.wait_until_ready();
     wait_for("one replica on each machine", || {
+        // By itself, the scheduler waits until the machine has been stable for minutes.
+        cluster.machines[0].run("fleetctl rebalance");
         let is_spread = cluster.machines.iter().all(|it| running(it) == 1);
         (is_spread && replicas(&cluster.machines[0], "app-web").len() == 3).then_some(())
     });
@@ -149,4 +152,41 @@ fn ten_minutes_of_packet_loss_and_store_pauses_move_no_replica() {
     let Some(cluster) = demo::start_cluster(3, "") else { return };
     deploy(&cluster.machines[0], 3, 1);
     faults_move_nothing(&cluster, 40);
+}
+
+#[test]
+#[ignore = "takes ten minutes"]
+fn a_hundred_services_regain_their_balance_without_a_failed_request() {
+    let Some(cluster) = demo::start_cluster(3, "") else { return };
+    let (first, ports) = (&cluster.machines[0], 8000..8100);
+    let service = |port| {
+        format!(
+            "  web{port}: {{image: demo.proa.test/busybox, init: true, ports: ['{port}:80'], \
+             command: [sh, -c, 'hostname >/tmp/index.html; exec httpd -f -h /tmp']}}\n"
+        )
+    };
+    first.write("/app/compose.yaml", format!("services:\n{}", String::from_iter(ports.clone().map(service))));
+    first.ask("fleetctl up --timeout 10m /app/compose.yaml");
+    let count = "systemctl list-units --no-legend --state=running 'app-web*' | wc -l";
+    let loads =
+        || Vec::from_iter(cluster.machines.iter().map(|it| it.ask(count).trim().parse::<usize>().unwrap()));
+    let (start, victim) = (Instant::now(), &cluster.machines[2]);
+    victim.cut_link();
+    sleep(Duration::from_secs(7));
+    victim.restore_link();
+    first.wait_for(
+        "[ $(fleetctl ps -a app | grep -cw healthy) = 100 ] && [ $(fleetctl ps -a app | grep -c @) = 100 ]",
+    );
+    println!("{:?} after the failure: {:?}", start.elapsed(), loads());
+    assert_eq!(loads()[2], 0);
+
+    let addresses =
+        Vec::from_iter(ports.map(|port| format!("{}:{port}", cluster.machines[port % 3].address())));
+    traffic::without_failures("rebalancing", &Vec::from_iter(addresses.iter().map(String::as_str)), || {
+        wait_within(Duration::from_mins(15) - start.elapsed(), "an even load", || {
+            sleep(Duration::from_secs(5));
+            loads().iter().all(|it| (27..=40).contains(it)).then_some(())
+        });
+    });
+    println!("{:?} after the failure: {:?}", start.elapsed(), loads());
 }

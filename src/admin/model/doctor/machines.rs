@@ -168,6 +168,10 @@ fn probes(name: &str, checks: &Checks, observation: &Observation, findings: &mut
         let remedy = format!("read proactl logs -u netd -m {name}");
         findings.error("cannot-serve", format!("{name} cannot serve traffic: {faults}"), remedy);
     }
+    if checks.is_unreliable {
+        let cause = format!("{name} loses packets or keeps failing, so traffic and replicas avoid it");
+        findings.warning("unreliable-machine", cause, "check its network interface, cable and switch port");
+    }
     for (unit, age_s) in checks.hung_daemons.iter().filter(|(_, age_s)| **age_s < RECENT_HANG_S) {
         let cause = format!("{unit} on {name} hung and was restarted {} ago", age(*age_s));
         findings.warning("hung-daemon", cause, format!("read proactl logs -m {name} -u {unit}"));

@@ -156,6 +156,9 @@ impl Leader<'_> {
     async fn advance_services(&mut self, mirror: &Mirror) -> Result<(), Error> {
         let (store, term) = (self.store, self.term);
         let mut steps = self.plan(|planner, now| planner.plan_services(&mirror.cluster, term, now));
+        if steps.is_empty() {
+            steps = self.plan(|planner, now| planner.plan_balance(&mirror.cluster, term, now));
+        }
         let now_unix_s = proa_base::utc::now_unix_s();
         if std::mem::replace(&mut self.scheduled_unix_s, now_unix_s) != now_unix_s {
             steps.extend(schedule::steps(mirror.cluster.catalog(), now_unix_s, schedule::zones()));

@@ -6,7 +6,7 @@ use proa_base::ids::MachineId;
 
 use super::{Cluster, Placement, remove_inner, remove_member};
 use crate::registry::{DesiredState, Key, Revision};
-use crate::suspicion::MIN_QUORUM;
+use crate::suspicion::{MIN_QUORUM, Standing};
 use crate::unit_file::UnitHash;
 use crate::unit_name::UnitName;
 
@@ -26,6 +26,8 @@ pub(super) struct Indexes {
     absent: BTreeSet<MachineId>,
     /// The machines that cannot reach each machine, with the quorum that they require.
     votes: BTreeMap<MachineId, BTreeMap<MachineId, usize>>,
+    /// The verdicts of the machines that do not find each machine stable.
+    standings: BTreeMap<MachineId, BTreeMap<MachineId, Standing>>,
 }
 
 impl Cluster {
@@ -72,6 +74,9 @@ impl Cluster {
             for (suspect, quorum) in self.votes_of(*voter) {
                 self.indexes.votes.entry(suspect).or_default().insert(*voter, quorum);
             }
+            for (subject, standing) in self.verdicts_of(*voter) {
+                self.indexes.standings.entry(subject).or_default().insert(*voter, standing);
+            }
         }
         if let Key::Machine(id) | Key::Schedule(id, _) = key {
             if !self.machines.contains_key(id) && self.schedule.contains_key(id) {
@@ -116,10 +121,43 @@ impl Cluster {
         for (suspect, _) in self.votes_of(voter) {
             remove_inner(&mut self.indexes.votes, &suspect, &voter);
         }
+        for (subject, _) in self.verdicts_of(voter) {
+            remove_inner(&mut self.indexes.standings, &subject, &voter);
+        }
+    }
+
+    fn verdicts_of(&self, voter: MachineId) -> Vec<(MachineId, Standing)> {
+        let Some(Some(record)) = self.machines.get(&voter) else { return Vec::new() };
+        record.unreachable.standings.iter().filter_map(|(id, it)| Some((id.parse().ok()?, *it))).collect()
+    }
+
+    /// The machines whose reachability or standing depends on a machine's record.
+    pub(crate) fn judged_by(&self, voter: MachineId) -> impl Iterator<Item = MachineId> + use<> {
+        let subjects = self.verdicts_of(voter).into_iter().map(|it| it.0);
+        self.votes_of(voter).into_iter().map(|it| it.0).chain(subjects)
+    }
+
+    /// The machines whose [`Self::standing`] is the worst.
+    pub(crate) fn unreliable(&self) -> impl Iterator<Item = MachineId> {
+        self.indexes.standings.keys().copied().filter(|id| self.standing(*id) == Standing::Unreliable)
+    }
+
+    /// The others' verdict on a machine. One voter makes it recovering at most, because the fault may be the voter's.
+    pub fn standing(&self, machine: MachineId) -> Standing {
+        let Some(verdicts) = self.indexes.standings.get(&machine) else { return Standing::Stable };
+        match verdicts.values().filter(|it| **it == Standing::Unreliable).count() {
+            MIN_QUORUM.. => Standing::Unreliable,
+            _ => Standing::Recovering,
+        }
+    }
+
+    /// Whether another unit names this one in `MachineOf=`.
+    pub(crate) fn has_followers(&self, name: &UnitName) -> bool {
+        self.indexes.followers.contains_key(name)
     }
 
     /// The machines that a machine cannot reach, with the quorum that it requires.
-    pub(crate) fn votes_of(&self, voter: MachineId) -> Vec<(MachineId, usize)> {
+    fn votes_of(&self, voter: MachineId) -> Vec<(MachineId, usize)> {
         let Some(Some(record)) = self.machines.get(&voter) else { return Vec::new() };
         let suspects = record.unreachable.machines.iter().filter_map(|id| id.parse().ok());
         suspects.map(|id| (id, record.unreachable.quorum)).collect()

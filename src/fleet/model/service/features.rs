@@ -12,7 +12,7 @@ pub const SINCE: ClusterVersion = ClusterVersion(0, 3);
 /// The features that all machines must have for this stack.
 pub fn of(stack: &Stack) -> Vec<Feature<'static>> {
     type Uses = fn(&Definition) -> bool;
-    let all: [(&str, Uses); 5] = [
+    let all: [(&str, Uses); 6] = [
         ("a writable file mount", |it| it.spec.mounts().iter().any(|it| it.data_file().is_some())),
         ("a volume that replicas share", |it| it.spec.shares_volumes),
         ("a job's time zone", |it| it.spec.schedule.iter().any(|it| schedule::split_zone(it).0.is_some())),
@@ -20,6 +20,7 @@ pub fn of(stack: &Stack) -> Vec<Feature<'static>> {
             "a job's time limit",
             |it| matches!(&it.spec.workload, Workload::Container(it) if it.time_limit_ms.is_some()),
         ),
+        ("a failover delay", |it| it.spec.failover_delay_ms > 0),
         (auto_update::FEATURE, |it| it.auto_update.is_some()),
     ];
     let used = all.into_iter().filter(|(_, uses)| stack.services.values().any(uses));

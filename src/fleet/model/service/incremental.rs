@@ -13,7 +13,7 @@ use super::placement::{MachineIndex, Machines};
 use super::plan::{Context, Inputs, Memory, Step, guarded};
 use super::records::{CatalogKey, replica_key, unit_name};
 use super::spec::{Attribute, Spec};
-use super::{is_default, upkeep, volumes};
+use super::{balance, is_default, upkeep, volumes};
 use crate::cluster::{Cluster, remove_member};
 use crate::glob::Glob;
 use crate::registry::{Key, Millis, Revision};
@@ -41,6 +41,7 @@ pub(crate) struct Services {
     dirty_machines: BTreeSet<MachineId>,
     subscribers: BTreeMap<Topic, BTreeSet<Name>>,
     subscriptions: BTreeMap<Name, Vec<Topic>>,
+    balanced_at: Millis,
     is_upkeep_due: bool,
     /// Whether the last upkeep found a volume that is being deleted.
     is_deleting: bool,
@@ -91,7 +92,7 @@ impl Services {
                 self.notify_matching(unit);
             }
             Key::Machine(id) | Key::Metadata(id) | Key::Cordon(id) => {
-                for id in cluster.votes_of(*id).into_iter().map(|(suspect, _)| suspect).chain([*id]) {
+                for id in cluster.judged_by(*id).chain([*id]) {
                     self.dirty_machines.insert(id);
                     let replicas = cluster.catalog().replicas_on.get(&id).into_iter().flatten();
                     self.dirty.extend(replicas.map(|key| key.0.clone()));
@@ -204,6 +205,15 @@ impl Services {
             }
         }
         (guarded(steps, term), names.len())
+    }
+
+    /// The steps that even out the load, if they are due.
+    pub fn balance(&mut self, cluster: &Cluster, term: Revision, now: Millis) -> Vec<Step> {
+        if now.0 < self.balanced_at.0 + balance::INTERVAL_MS {
+            return Vec::new();
+        }
+        self.balanced_at = now;
+        guarded(balance::steps(cluster, &mut self.memory, now), term)
     }
 
     fn upkeep(&mut self, cluster: &Cluster) -> Vec<Step> {

@@ -25,6 +25,8 @@ pub struct Memory {
     pub(super) schedulable_since: BTreeMap<MachineId, Millis>,
     /// The time when each service's last replacement became ready.
     pub(super) replaced_at: BTreeMap<Name, Millis>,
+    /// The time since which each machine with replicas of a service has been down.
+    pub(super) down_since: BTreeMap<Name, BTreeMap<MachineId, Millis>>,
     backoffs: BTreeMap<(Name, u32, MachineId), Backoff>,
 }
 
@@ -69,6 +71,10 @@ impl Memory {
         let catalog = cluster.catalog();
         self.backoffs
             .retain(|(name, version, _), _| name != service || catalog.version(name, *version).is_some());
+        let known = self.down_since.remove(service).unwrap_or_default();
+        let down = catalog.replicas_of(service).map(|(_, it)| it.machine).filter(|id| cluster.is_down(*id));
+        let down = BTreeMap::from_iter(down.map(|id| (id, known.get(&id).copied().unwrap_or(now))));
+        self.down_since.extend((!down.is_empty()).then(|| (service.clone(), down)));
         if !catalog.services.contains_key(service) {
             self.replaced_at.remove(service);
             self.replicas.remove(service);

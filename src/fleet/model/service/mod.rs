@@ -2,6 +2,7 @@
 
 pub mod auto_update;
 pub mod backup;
+pub mod balance;
 pub mod catalog;
 pub mod certificates;
 pub mod commands;

@@ -10,6 +10,7 @@ use super::volumes::site::Site;
 use crate::cluster::Cluster;
 use crate::glob::Glob;
 use crate::registry::Host;
+use crate::suspicion::Standing;
 use crate::world::Search;
 
 /// The reason why a machine cannot take a replica. Of several, the last variant is the one to report.
@@ -130,13 +131,32 @@ impl<'a> Machines<'a> {
 
     /// Accounts for one more replica.
     pub fn add(&mut self, id: MachineId, reserve: Resources) {
+        self.change(id, |machine| machine.add(reserve));
+    }
+
+    /// Accounts for a replica that leaves. Its reservation stays until it has stopped.
+    pub fn remove_unit(&mut self, id: MachineId) {
+        self.change(id, |machine| machine.units -= 1);
+    }
+
+    fn change(&mut self, id: MachineId, change: impl FnOnce(&mut Machine)) {
         let MachineIndex { all, by_load, stale } = &mut *self.index;
         if let Some(machine) = all.get_mut(&id) {
             by_load.remove(&(machine.units, id));
-            machine.add(reserve);
+            change(machine);
             by_load.insert((machine.units, id));
             stale.insert(id);
         }
+    }
+
+    /// The number of a machine's units.
+    pub fn load(&self, id: MachineId) -> usize {
+        self.index.all.get(&id).map_or(0, |it| it.units)
+    }
+
+    /// The lowest load of any machine but these.
+    pub fn lightest(&self, excluded: &[MachineId]) -> Option<usize> {
+        self.index.by_load.iter().find(|(_, id)| !excluded.contains(id)).map(|it| it.0)
     }
 
     pub fn ids(&self) -> Vec<MachineId> {
@@ -190,7 +210,7 @@ impl<'a> Machines<'a> {
         }
     }
 
-    /// The least crowded machine that fits, and of those the one with the fewest units.
+    /// The least crowded machine that fits, and of those the one with the fewest units. An unreliable one comes last.
     pub fn choose(&self, request: &Request) -> Result<MachineId, Unfit> {
         let crowding = self.crowding(&request.placement.spread, request.siblings);
         let others = self.index.by_load.iter().map(|(_, id)| *id).take_while(|_| request.only.is_none());
@@ -201,9 +221,10 @@ impl<'a> Machines<'a> {
                 nearest = nearest.max(unfit);
                 continue;
             }
-            let score = (crowding(id), request.home != Some(id), machine.units, id);
+            let is_unreliable = self.cluster.standing(id) == Standing::Unreliable;
+            let score = (is_unreliable, crowding(id), request.home != Some(id), machine.units, id);
             // The candidates come in the order of the other criteria, so none can be better.
-            if self.search == Search::Pruned && score.0.iter().all(|count| *count == 0) {
+            if self.search == Search::Pruned && !is_unreliable && score.1.iter().all(|count| *count == 0) {
                 return Ok(id);
             }
             best = best.into_iter().chain([score]).min();

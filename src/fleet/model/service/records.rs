@@ -20,7 +20,7 @@
 //! | `store-prefixes` | [`super::store_prefixes::Owners`] | engine |
 //! | `submissions` | unused; its revision serializes deploys and decisions about volumes | API and engine |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use proa_base::{ids::MachineId, projects::Pattern};
@@ -169,6 +169,10 @@ pub struct ServiceRecord {
     /// The checks for a new image.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_update: Option<super::auto_update::AutoUpdate>,
+    /// The latest instance numbers that were stopped while their machines may not have heard it. The network daemon
+    /// gives them no traffic, whatever their own records say.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaced: BTreeSet<u32>,
 }
 
 impl ServiceRecord {
@@ -195,6 +199,7 @@ impl ServiceRecord {
             keeps_versions: false,
             skipped_run: None,
             auto_update: None,
+            replaced: BTreeSet::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! A slot has one current replica and at most one replacement, besides replicas that are stopping.
 
 mod images;
+mod moves;
 mod pins;
 mod progress;
 mod replacement;

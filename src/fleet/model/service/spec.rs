@@ -47,6 +47,9 @@ pub struct Spec {
     pub job: bool,
     /// A machine that loses contact with the store kills its replicas before others replace them.
     pub at_most_once: bool,
+    /// The time for which a replica waits for its machine to return before it is replaced.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub failover_delay_ms: u64,
     /// Each replica has its own volumes, machine and name; see [`super::stateful`].
     #[serde(skip_serializing_if = "super::is_default")]
     pub stateful: bool,
@@ -82,6 +85,11 @@ impl Spec {
     /// Whether its replicas never move to another machine by themselves.
     pub(super) fn is_bound(&self) -> bool {
         self.global || !self.volumes.is_empty()
+    }
+
+    /// Whether a replica's replacement may start on another machine while that still runs.
+    pub(super) fn may_overlap(&self) -> bool {
+        !(self.is_bound() || self.stateful || self.at_most_once || self.job)
     }
 
     /// The mounts of its container.

@@ -187,7 +187,7 @@ fn a_conflict_on_any_machine_fails_only_a_deployment() {
     let check = |state: &mut State, stable: Option<u32>| {
         let record = json!({ "stack": "shop", "target": 2, "stable": stable }).to_string();
         state.cluster.update("services/web", Some(record.as_bytes())).unwrap();
-        let Endpoint { service, definition, .. } = &state.endpoints["web@1"];
+        let Endpoint { service, definition, .. } = &state.endpoints["web@1.service"];
         ports::check(state, service, definition)
     };
     assert_eq!(check(&mut state, None), Ok(()));

@@ -79,7 +79,7 @@ impl Network {
         while let Some((from, Packets { probes, messages })) = queue.pop_front() {
             for to in probes {
                 if self.transmit(from, index(to)) && self.transmit(index(to), from) {
-                    self.meshes[from].liveness.responded(to);
+                    self.meshes[from].responded(to);
                 }
             }
             for (to, message) in messages {
@@ -159,7 +159,7 @@ fn probes_stay_bounded_with_1000_machines_of_which_100_are_dead() {
             assert!(probes.len() <= 18 && messages.is_empty(), "round {round}: {}", probes.len());
             probed.extend(probes.iter().copied());
         }
-        probes.into_iter().filter(|it| index(*it) % 10 != 5).for_each(|it| mesh.liveness.responded(it));
+        probes.into_iter().filter(|it| index(*it) % 10 != 5).for_each(|it| mesh.responded(it));
     }
     assert_eq!((state.unreachable.len(), probed.len()), (100, 999));
 }
@@ -222,7 +222,7 @@ fn a_machine_that_has_never_responded_is_no_suspect() {
     let (state, mut mesh) = (state_of(3), Mesh::default());
     for _ in 0..20 {
         mesh.advance(&state, true);
-        mesh.liveness.responded(subnet(1));
+        mesh.responded(subnet(1));
     }
     assert_eq!(mesh.liveness.unreachable(), [subnet(2)].into());
     assert_eq!(mesh.liveness.suspects(&state).machines, []);

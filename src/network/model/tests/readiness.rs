@@ -15,7 +15,7 @@ fn database(local: bool, remote: bool) -> State {
 }
 
 fn remote(state: &mut State) -> &mut Endpoint {
-    state.cluster.endpoints.get_mut("b").unwrap().get_mut("web@2").unwrap()
+    state.cluster.endpoints.get_mut("b").unwrap().get_mut("web@2.service").unwrap()
 }
 
 /// The third octets of the backends.
@@ -109,7 +109,7 @@ fn announcements_take_precedence_until_the_store_is_current() {
 #[test]
 fn a_replicas_name_resolves_in_any_state_and_is_never_forwarded() {
     let mut state = database(false, false);
-    state.set_health("web@1", Health::Draining).unwrap();
+    state.set_health("web@1.service", Health::Draining).unwrap();
     state.unreachable.insert(REMOTE);
     let resolve = |state: &State, name| Zone::plan(state).resolve([10, 212, 16, 2].into(), name);
     let at = |address: &str| Resolution::Addresses(address.parse().into_iter().collect());
@@ -175,7 +175,7 @@ fn a_large_cluster_exchanges_readiness_only_where_the_records_may_be_wrong() {
     assert_eq!((backends(&state), uncertain(&state, true)), (vec![17], 0));
 
     assert!(!readiness::is_unrecorded(&state));
-    state.set_readiness("web@1", true).unwrap();
+    state.set_readiness("web@1.service", true).unwrap();
     assert!(readiness::is_unrecorded(&state));
     state.cluster.endpoints.insert("a".into(), state.endpoints.clone());
     assert!(!readiness::is_unrecorded(&state));

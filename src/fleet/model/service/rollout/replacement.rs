@@ -1,6 +1,5 @@
 //! The creation of replicas: for empty slots, new versions, drains, failures and rebalancing.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proa_base::ids::MachineId;
@@ -11,24 +10,24 @@ use crate::service::memory::Need;
 use crate::service::observation::{Health, Observation};
 use crate::service::placement::{Request, Unfit};
 use crate::service::records::{Phase, Replica, Waiting, unit_name};
-use crate::service::spec::{Spec, Workload};
+use crate::service::spec::Workload;
 use crate::service::volumes::{self, Group, operations, site};
-use crate::service::{sidecars, template};
+use crate::service::{sidecars, tags, template};
 
-/// The time for which a machine must have accepted units before healthy replicas move to it.
-const REBALANCE_AFTER_MS: u64 = 10_000;
 /// The machines that try to pull a new image before all wait, so that a large cluster spares its registry.
 const MAX_FAILED_PULLS: usize = 3;
+/// The reason for a move that `fleetctl rebalance` has asked for.
+const REBALANCING: &str = "the cluster is being rebalanced";
 
 /// A slot that needs a new replica.
 #[derive(Clone, Copy)]
-struct Vacancy {
-    slot: u32,
+pub(super) struct Vacancy {
+    pub slot: u32,
     /// The instance number of the replica to replace.
-    old: Option<u32>,
+    pub old: Option<u32>,
     /// The slot's machine, in a global service.
-    only: Option<MachineId>,
-    reason: &'static str,
+    pub only: Option<MachineId>,
+    pub reason: &'static str,
 }
 
 /// The live replicas of the version that new replicas get, by instance number.
@@ -48,7 +47,10 @@ impl Rollout<'_, '_> {
             .collect()
     }
 
-    fn count_by_machine(&self, numbers: impl IntoIterator<Item = u32>) -> BTreeMap<MachineId, u32> {
+    pub(super) fn count_by_machine(
+        &self,
+        numbers: impl IntoIterator<Item = u32>,
+    ) -> BTreeMap<MachineId, u32> {
         let mut counts = BTreeMap::new();
         numbers
             .into_iter()
@@ -64,11 +66,19 @@ impl Rollout<'_, '_> {
     /// excludes all replicas that must not overlap with their successors.
     fn is_unreachable(&self, replica: &Replica) -> bool {
         let (cluster, spec) = (self.context.cluster, &self.version(replica.version).spec);
-        let may_overlap = |it: &Spec| !(it.is_bound() || it.stateful || it.at_most_once || it.job);
         cluster.is_unreachable(replica.machine)
-            && may_overlap(spec)
-            && may_overlap(&self.target().spec)
+            && spec.may_overlap()
+            && self.target().spec.may_overlap()
             && !sidecars::is_held(cluster, spec, replica.machine)
+            && !self.awaits_machine(replica)
+    }
+
+    /// Whether a replica's machine is down, and its failover delay has not passed. A drain ends the wait.
+    fn awaits_machine(&self, replica: &Replica) -> bool {
+        let since = self.context.memory.down_since.get(self.name).and_then(|it| it.get(&replica.machine));
+        replica.phase == Phase::Running
+            && !self.context.cluster.is_draining(replica.machine)
+            && since.is_some_and(|it| !self.context.has_elapsed(*it, self.target().spec.failover_delay_ms))
     }
 
     fn needs_failover(&self, replica: &Replica) -> bool {
@@ -230,7 +240,8 @@ impl Rollout<'_, '_> {
         if self.is_unreachable(replica) {
             Some("its machine is unreachable")
         } else if !self.is_alive(machine) {
-            (self.context.is_lost)(machine).then_some("its machine is down")
+            ((self.context.is_lost)(machine) && !self.awaits_machine(replica))
+                .then_some("its machine is down")
         } else if self.context.cluster.is_draining(machine)
             && !sidecars::is_held(self.context.cluster, spec, machine)
         {
@@ -259,6 +270,12 @@ impl Rollout<'_, '_> {
         }
         if displacement.is_some() {
             return displacement;
+        }
+        if spec.may_overlap()
+            && self.context.cluster.is_evicted(&unit_name(self.name, number), replica.machine)
+            && !self.context.cluster.is_draining(replica.machine)
+        {
+            return Some(REBALANCING);
         }
         if replica.version != self.record.target && may_roll {
             return Some("its version is outdated");
@@ -359,7 +376,7 @@ impl Rollout<'_, '_> {
     }
 
     /// Chooses the machine and the order of a replacement. The error is for users.
-    fn place(&self, vacancy: Vacancy, version: u32) -> Result<Replica, String> {
+    pub(super) fn place(&self, vacancy: Vacancy, version: u32) -> Result<Replica, String> {
         self.context.inputs.has_searched.set(true);
         let shared = &self.version(version).spec;
         let spec = &*shared.for_slot(vacancy.slot);
@@ -379,7 +396,10 @@ impl Rollout<'_, '_> {
         let others = self.slots().into_values().filter(|number| Some(*number) != vacancy.old);
         let siblings = self.count_by_machine(others);
         let present = self.count_by_machine(self.replicas.keys().copied());
-        let avoided = self.avoided(old, version)?;
+        let mut avoided = self.avoided(old, version)?;
+        if vacancy.reason == REBALANCING {
+            avoided.extend(self.context.cluster.unreliable());
+        }
         let choose = |stop_first: bool| {
             let request = Request {
                 placement: &spec.placement,
@@ -415,45 +435,13 @@ impl Rollout<'_, '_> {
             && (self.record.replicas == 1 || shared.stateful || self.record.stable != Some(version))
             && template::image(spec).is_some()
             && volumes::reports::is_reporting(self.context.cluster, machine);
-        let must_prepare = stop_first || is_quadlet || is_uninspected || self.is_unresolved(version);
+        // A run keeps no image volumes. Only a pull proves that a confined project may use an image.
+        let is_pinned_run = spec.one_off && !self.version(version).confined && tags::movable(spec).is_none();
+        let must_prepare =
+            !is_pinned_run && (stop_first || is_quadlet || is_uninspected || self.is_unresolved(version));
         let phase = if must_prepare { Phase::Preparing } else { Phase::Starting };
         let must_run =
             !spec.job && vacancy.old.is_some_and(|old| self.observe(old).health == Health::Healthy);
         Ok(Replica { version, slot: vacancy.slot, machine, phase, stop_first, must_run })
-    }
-
-    /// Moves one replica if that improves the spread.
-    fn rebalance(&mut self, slots: &BTreeMap<u32, u32>) {
-        let spec = &self.target().spec;
-        let is_settled = self.replicas.len() == slots.len()
-            && slots.values().all(|number| self.observe(*number).health == Health::Healthy);
-        if !is_settled || spec.global || spec.stateful || !spec.volumes.is_empty() {
-            return;
-        }
-        let (machines, spread) = (&self.context.machines, &spec.placement.spread);
-        let mut counts = self.count_by_machine(slots.values().copied());
-        let crowding = machines.crowding(spread, &counts);
-        let crowded = slots.iter().map(|(slot, number)| {
-            let machine = self.replicas[number].machine;
-            (crowding(machine), Reverse(*number), *slot, machine)
-        });
-        let Some((_, Reverse(old), slot, from)) = crowded.max().filter(|(crowding, ..)| crowding[0] > 1)
-        else {
-            return;
-        };
-        let vacancy =
-            Vacancy { slot, old: Some(old), only: None, reason: "the replicas are spread unevenly" };
-        let Ok(replica) = self.place(vacancy, self.record.target) else { return };
-        drop(crowding);
-        counts.entry(from).and_modify(|count| *count -= 1);
-        let [there, here] = [replica.machine, from].map(machines.crowding(spread, &counts));
-        if there >= here {
-            return;
-        }
-        self.context.inputs.is_polling.set(true);
-        let since = self.context.memory.schedulable_since.get(&replica.machine).copied();
-        if since.is_some_and(|since| self.context.has_elapsed(since, REBALANCE_AFTER_MS)) {
-            self.create(replica, vacancy.reason);
-        }
     }
 }

@@ -10,6 +10,7 @@ use crate::service::plan::Step;
 use crate::service::records::{CatalogKey, Cause, Phase, Replica, unit_name};
 use crate::service::submit::MAX_VOLUMES;
 use crate::service::template;
+use crate::suspicion::Standing;
 use crate::txn::{Guard, MAX_TXN_OPS, Txn, delete, json, put, unchanged};
 
 /// No decision begins beyond this many operations. One adds at most six, and a record for each volume; the
@@ -17,6 +18,9 @@ use crate::txn::{Guard, MAX_TXN_OPS, Txn, delete, json, put, unchanged};
 const OPS_BUDGET: usize = MAX_TXN_OPS - MAX_VOLUMES - 16;
 /// The same for bytes. The store accepts 1.5 MiB, and a unit file has at most 256 KiB.
 const BYTES_BUDGET: usize = 512 << 10;
+
+/// The length of a service's list of replaced replicas, which every machine receives.
+const MAX_REPLACED: usize = 200;
 
 #[derive(Default)]
 pub(super) struct Writes {
@@ -99,6 +103,13 @@ impl Rollout<'_, '_> {
 
     pub(super) fn stop(&mut self, number: u32, reason: &str) {
         if !self.writes.is_full() {
+            let (cluster, machine) = (self.context.cluster, self.replicas[&number].machine);
+            if cluster.is_down(machine) || cluster.standing(machine) != Standing::Stable {
+                self.record.replaced.insert(number);
+                if self.record.replaced.len() > MAX_REPLACED {
+                    self.record.replaced.pop_first();
+                }
+            }
             self.set_phase(number, Phase::Stopping);
             self.log(format!("stopping {}: {reason}", unit_name(self.name, number)));
         }

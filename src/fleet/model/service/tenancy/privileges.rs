@@ -52,6 +52,7 @@ pub(super) fn of(stack: &Name, spec: &Spec) -> Vec<Refusal> {
         global: _,
         job: _,
         at_most_once: _,
+        failover_delay_ms: _,
         stateful: _,
         placement: _,
         update: _,

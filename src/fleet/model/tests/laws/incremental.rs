@@ -9,7 +9,7 @@ use proa_fleet_model::registry::{Degradation, Event, Key, LeaseId, PREFIX, Recov
 use proa_fleet_model::service::commands::{self, Volumes};
 use proa_fleet_model::service::spec::{Attribute, Condition, Constraint, Spec};
 use proa_fleet_model::service::{plan, submit::Options};
-use proa_fleet_model::txn::Txn;
+use proa_fleet_model::{suspicion::Standing, txn::Txn};
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -46,6 +46,7 @@ const SPECS: &[fn(&mut Spec)] = &[
     |it| it.update.delay_ms = 7_000,
     |it| it.volumes = [volume("s_data")].into(),
     |it| it.stateful = true,
+    |it| it.failover_delay_ms = 20_000,
     |it| (it.stateful, it.volumes) = (true, [volume("s_data")].into()),
     |it| it.secrets = [named("token")].into(),
     |it| it.depends_on = [(named("s-a"), Condition::Ready)].into(),
@@ -72,6 +73,8 @@ enum Change {
     Degrade(u128, u8),
     /// The votes of the machines in this bit set against one machine.
     Suspect(u128, u8),
+    /// The machines in this bit set find one machine unreliable.
+    Blame(u128, u8),
     Reboot(u128),
     Break(u128),
     Up(usize, &'static str, u32, usize),
@@ -99,6 +102,7 @@ fn change() -> impl Strategy<Value = Change> {
         2 => machine().prop_map(Change::Uncordon),
         1 => (machine(), unit()).prop_map(|(m, u)| Change::Degrade(m, u)),
         3 => (machine(), 0..16u8).prop_map(|(m, voters)| Change::Suspect(m, voters)),
+        2 => (machine(), 0..16u8).prop_map(|(m, voters)| Change::Blame(m, voters)),
         1 => machine().prop_map(Change::Reboot),
         1 => machine().prop_map(Change::Break),
         6 => (index(), image, 1..6u32, 0..SPECS.len()).prop_map(|(s, i, n, k)| Change::Up(s, i, n, k)),
@@ -146,6 +150,13 @@ fn make(world: &mut Simulation, change: &Change) {
                     Vec::from_iter((voters >> (voter - 1) & 1 == 1).then_some(number)).as_slice(),
                     2,
                 );
+            }
+        }
+        Change::Blame(number, voters) => {
+            for voter in (1..=MACHINES).filter(|it| *it != number) {
+                let verdict = (crate::store::machine(number).to_string(), Standing::Unreliable);
+                let standings = (voters >> (voter - 1) & 1 == 1).then_some(verdict).into_iter().collect();
+                store.edit_machine(voter, |it| it.unreachable.standings = standings);
             }
         }
         Change::Reboot(number) => {

@@ -89,7 +89,7 @@ impl Store {
     pub fn vote(&mut self, voter: u128, suspects: &[u128], quorum: usize) {
         let machines = suspects.iter().map(|it| machine(*it).to_string()).collect();
         self.commit(&Txn::default());
-        self.edit_machine(voter, |it| it.unreachable = Votes { machines, quorum });
+        self.edit_machine(voter, |it| it.unreachable = Votes { machines, quorum, ..it.unreachable.clone() });
     }
 
     /// Replaces all keys. As in `proactl restore`, the revision keeps growing.
