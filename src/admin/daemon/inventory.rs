@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, future::ready};
+use futures_util::StreamExt;
 use proa_base::{cluster_version::ClusterVersion, ids::MachineId, peer_addresses::Source};
 use proa_etcd_api::etcdserverpb::{PutRequest, RangeRequest};
-use proa_etcd_client::{WatchItem, prefix_range, txn};
+use proa_etcd_client::{WatchItem, WatchOptions, prefix_range, txn};
 use proa_fleet_model::{api, cluster::Cluster, registry};
 use proa_fleet_registry::{config::Config, store::Place};
 use proa_machine_api::Result;
@@ -137,9 +137,22 @@ async fn follow_once(daemon: &Daemon) -> Result {
     }
     sleep(PAUSE_PER_MACHINE * all.len() as u32).await;
     let (key, end) = prefix_range(PREFIX.as_bytes());
-    let is_change =
-        |item: &WatchItem| ready(!matches!(item, WatchItem::Begun { .. } | WatchItem::Progress { .. }));
-    let mut changes = daemon.client()?.watch_once(key, end, revision + 1).filter(is_change);
-    while describe(daemon).await == own && timeout(CHECK_INTERVAL, changes.next()).await.is_err() {}
+    let options =
+        WatchOptions { from_revision: revision + 1, progress_notify: true, ..WatchOptions::default() };
+    let mut changes = daemon.client()?.watch_with(key, end, options);
+    while describe(daemon).await == own {
+        match timeout(CHECK_INTERVAL, changes.next()).await {
+            // The watch resumes after an outage. A restored store has other records.
+            Ok(Some(WatchItem::Begun { revision: current })) => {
+                let stored = daemon.client()?.range(txn::one(format!("{PREFIX}{}", own.id))).await?;
+                let is_lost = stored.kvs.is_empty() && !Path::new(proa_boot::wipe::REQUEST_FILE).exists();
+                if current < revision || is_lost {
+                    break;
+                }
+            }
+            Ok(Some(WatchItem::Progress { .. })) | Err(_) => {}
+            Ok(_) => break,
+        }
+    }
     Ok(())
 }

@@ -39,18 +39,16 @@ pub async fn run(client: Client, key_file: PathBuf) {
 
 /// Returns when the watch is interrupted.
 async fn follow(client: &Client, key_file: &Path) -> Result<(), Error> {
+    let (revision, list) = revoked(client).await?;
+    set_revoked(key_file, list);
+    let (key, end) = prefix_range(OUT_PREFIX.as_bytes());
+    let is_news = |item: &WatchItem| !matches!(item, WatchItem::Begun { .. } | WatchItem::Progress { .. });
+    let mut news = client.watch_once(key, end, revision + 1).filter(is_news);
     loop {
-        let (revision, list) = revoked(client).await?;
-        set_revoked(key_file, list);
-        let (key, end) = prefix_range(OUT_PREFIX.as_bytes());
-        let watch = client.watch(key, end, revision + 1);
-        let is_news =
-            |item: &WatchItem| !matches!(item, WatchItem::Begun { .. } | WatchItem::Progress { .. });
-        let mut news = watch.filter(is_news);
         match tokio::time::timeout(REFRESH_INTERVAL, news.next()).await {
             Ok(Some(WatchItem::Refused(error))) => return Err(error),
             Ok(None) => return Ok(()),
-            Ok(Some(_)) | Err(_) => {}
+            Ok(Some(_)) | Err(_) => set_revoked(key_file, revoked(client).await?.1),
         }
     }
 }

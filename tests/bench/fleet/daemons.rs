@@ -15,7 +15,7 @@ use std::{
 
 use futures_util::StreamExt;
 use proa_etcd_client::api::etcdserverpb::{PutRequest, RangeRequest};
-use proa_etcd_client::{Client, Error, Watch, WatchItem, identities, prefix_range};
+use proa_etcd_client::{Client, Error, Watch, WatchItem, WatchOptions, identities, prefix_range, txn};
 use proa_fleet_model::service::network::{Attachment, Network};
 use proa_fleet_registry::store::Store;
 use proa_machine_api::inventory;
@@ -29,7 +29,7 @@ use tokio::{
 use crate::Result;
 use crate::machine::{self, Machine};
 
-/// Of netd's check of the revision, of a revocation list's refresh, and of locksmithd's rounds.
+/// Of netd's request for its watch's progress, of a revocation list's refresh, and of locksmithd's rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The writes for each replica: when it is attached, and when it is healthy.
@@ -135,26 +135,23 @@ async fn read_and_watch(client: &Client, prefix: &str) -> Watch {
 }
 
 async fn follow_network(client: Client, services: String, progress: Arc<Progress>) {
-    let load = || async {
-        (read_and_watch(&client, records::PREFIX).await, read_and_watch(&client, &services).await)
-    };
-    let (mut own, mut services) = load().await;
+    let mut own = read_and_watch(&client, records::PREFIX).await;
+    let mut services = read_and_watch(&client, &services).await;
     progress.loads.fetch_add(1, Relaxed);
     let mut maintenance = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
-            Some(item) = own.next() => if let WatchItem::Events { events, .. } = item {
-                let last = events.last().and_then(|event| event.kv.as_ref());
-                progress.seen_revision.fetch_max(last.map_or(0, |kv| kv.mod_revision), Relaxed);
+            Some(item) = own.next() => match item {
+                WatchItem::Events { events, .. } => {
+                    let last = events.last().and_then(|event| event.kv.as_ref());
+                    progress.seen_revision.fetch_max(last.map_or(0, |kv| kv.mod_revision), Relaxed);
+                }
+                // After an outage, netd compares its revision with the store's.
+                WatchItem::Begun { .. } => drop(client.range(txn::one(records::PREFIX)).await),
+                _ => {}
             },
             Some(_) = services.next() => {}
-            _ = maintenance.tick() => {
-                let check = RangeRequest { key: records::PREFIX.into(), ..RangeRequest::default() };
-                if client.range(check).await.is_err() {
-                    drop((own, services));
-                    (own, services) = load().await;
-                }
-            }
+            _ = maintenance.tick() => own.request_progress(),
         }
     }
 }
@@ -203,7 +200,14 @@ async fn follow_inventory(client: Client, machines: String, progress: Arc<Progre
         read(&client, &machines).await;
         progress.loads.fetch_add(usize::from(std::mem::take(&mut is_first)), Relaxed);
         let (key, end) = prefix_range(inventory::PREFIX.as_bytes());
-        client.watch_once(key, end, revision + 1).count().await;
+        let options =
+            WatchOptions { from_revision: revision + 1, progress_notify: true, ..WatchOptions::default() };
+        let mut changes = client.watch_with(key, end, options);
+        while let Some(item) = changes.next().await {
+            if matches!(item, WatchItem::Begun { .. }) {
+                drop(client.range(txn::one(inventory::PREFIX)).await);
+            }
+        }
     }
 }
 
@@ -223,6 +227,10 @@ async fn follow_revocations(client: Client) {
             continue;
         };
         let (key, end) = prefix_range(proa_key::OUT_PREFIX.as_bytes());
-        let _ = timeout(POLL_INTERVAL, client.watch(key, end, revision + 1).count()).await;
+        let mut ended = client.watch_once(key, end, revision + 1).count();
+        while timeout(POLL_INTERVAL, &mut ended).await.is_err() && identities::revoked(&client).await.is_ok()
+        {
+        }
+        sleep(RETRY_INTERVAL).await;
     }
 }
