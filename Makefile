@@ -14,6 +14,7 @@
 #   make bench-volumes     measure how long a volume move stops its service
 #   make bench-backups     time a backup beside restic alone
 #   make bench-builds      time an edit's deployment beside podman build and a rolling update
+#   make bench-commands    time the everyday commands beside podman, and on large inputs (ROWS=podman,files)
 #   make bench-network     benchmark the service network and HTTPS (PROXIES=directory with caddy and traefik)
 #   make profile           profile the store's CPU time under load
 #   make image             build build/proa.img, its kernel, initrd and SBOM
@@ -65,7 +66,7 @@ export PROA_COMMIT ?= $(commit)$(if $(changes),-dirty)
 # Images of earlier releases, as COMMIT/image.tar.zst. The upgrade tests are skipped without them.
 export PROA_RELEASED := $(abspath $(or $(RELEASED),$(PROA_RELEASED),../shared/released))
 
-.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build quick-programs test-programs image quick-image media quick-media package package-check keys publisher release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks soak operations provisioning screenshots one quick test prove nightly planned-benchmarks bench bench-etcd bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-network load profile clean
+.PHONY: help tools setup rocksdb jemalloc debian demo-images slow build quick-programs test-programs image quick-image media quick-media package package-check keys publisher release dist outdated audit delta run check unit crates differential clients simulation cluster units stacks soak operations provisioning screenshots one quick test prove nightly planned-benchmarks bench bench-etcd bench-store bench-fleet bench-services bench-volumes bench-backups bench-builds bench-commands bench-network load profile clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -94,7 +95,7 @@ demo-images: tools
 
 slow: setup rocksdb jemalloc
 
-differential clients units stacks soak operations provisioning screenshots bench bench-store bench-services bench-volumes bench-backups bench-builds bench-network profile: setup
+differential clients units stacks soak operations provisioning screenshots bench bench-store bench-services bench-volumes bench-backups bench-builds bench-commands bench-network profile: setup
 
 build: rocksdb jemalloc
 	@$(with_libraries) buildroot/progress.sh release \
@@ -255,6 +256,9 @@ bench-backups: image
 
 bench-builds: image
 	$(shipped_machine_test) --ignored delivery::benchmark
+
+bench-commands: image
+	PROA_ROWS=$(ROWS) $(shipped_machine_test) --ignored delivery::commands
 
 bench-network: image
 	PROA_PROXIES="$(abspath $(PROXIES))" $(shipped_machine_test) --ignored service_network::scale:: ingress::benchmark::

@@ -19,7 +19,7 @@ use proa_system::{process::readable, terminal};
 
 use crate::output::{self, Relay};
 use crate::replica::{RUNTIME_DIRECTORY, Replica, set_ready, set_status};
-use crate::{Error, connection::Connection, files, run};
+use crate::{Error, connection::Connection, files, image, run};
 
 /// The time for a client to notice that the replica waits for it.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,9 +46,11 @@ fn socket_path(unit: &UnitName) -> PathBuf {
 /// The command's status goes only to the client: the unit has succeeded in any case.
 ///
 /// # Errors
-/// If no client attaches.
+/// If the image cannot be had, or no client attaches.
 pub fn run_attached(unit_file: &Path) -> Result<(), Error> {
     let mut replica = Replica::load(unit_file)?;
+    // Before the client attaches, so that it can show the pull's progress.
+    image::ensure(&replica.instance.container)?;
     let connection = Connection::new(accept(&socket_path(&replica.unit))?);
     let Frame::Open(Session::Attach(size)) = connection.request()? else {
         return Err(Error::invalid("the request", "expected to attach"));

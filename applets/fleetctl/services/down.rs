@@ -10,12 +10,11 @@ use proa_machine_client::Consent;
 use proa_volume_model::inventory::{Volume, size};
 use tokio::time::sleep;
 
-use super::args::Down;
 use super::{
     Error, Remote, Selection, change, compose, is_not_found, is_unit_file, lists, message, origin, request,
     statuses, units,
 };
-use crate::fleetctl::change::LOOK;
+use super::{args::Down, progress::poll_interval};
 
 /// A bare word is a name even if a directory has it too, so that `down db` never removes another project.
 /// The selection is that of a project which only its files have named.
@@ -68,12 +67,12 @@ pub async fn down(remote: &Remote, outer: &Selection, args: &Down) -> Result<u8,
     if args.no_block {
         return Ok(0);
     }
-    let mut stack = name.clone();
+    let (mut stack, started) = (name.clone(), std::time::Instant::now());
     while let Some(service) =
         statuses(remote, Some(name.as_str())).await?.into_iter().find(|it| it.state == State::Removing)
     {
         stack = service.stack;
-        sleep(LOOK).await;
+        sleep(poll_interval(started)).await;
     }
     let started = std::time::Instant::now();
     let kept = loop {
@@ -82,7 +81,7 @@ pub async fn down(remote: &Remote, outer: &Selection, args: &Down) -> Result<u8,
         if !volumes.iter().any(|it| it.deleting && it.available) || started.elapsed() > VOLUME_TIMEOUT {
             break volumes;
         }
-        sleep(LOOK).await;
+        sleep(poll_interval(started)).await;
     };
     for volume in &kept {
         let (name, machine) = (printable(&volume.name), lists::machine(&volume.machine.to_string()));

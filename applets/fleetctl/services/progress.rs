@@ -21,13 +21,18 @@ use super::{Error, Remote, lists, message, statuses};
 /// Polls back off, because they compete with the deployment for the CPU of small machines. They delay the result by at
 /// most a twentieth of the time that it has taken.
 const POLL_BACKOFF_DIVISOR: u32 = 20;
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which the API may fail, or every remaining service may be stuck. It covers a failover.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each poll reads all replicas, so a stack with thousands is polled less often.
 const PAUSE_PER_REPLICA: Duration = Duration::from_micros(500);
 const LOG_LINES: u32 = 20;
+
+/// The pause before the next poll of a wait.
+pub fn poll_interval(started: Instant) -> Duration {
+    (started.elapsed() / POLL_BACKOFF_DIVISOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+}
 const LOG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Waits for the services in `report`, which are all in `scope`. Returns the exit status.
@@ -73,8 +78,7 @@ pub async fn wait(
             }
             Err(_) => {}
         }
-        let interval = (started.elapsed() / POLL_BACKOFF_DIVISOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
-        sleep(interval.max(PAUSE_PER_REPLICA * printed.len() as u32)).await;
+        sleep(poll_interval(started).max(PAUSE_PER_REPLICA * printed.len() as u32)).await;
     };
     let (mut has_failed, culprit) = (false, release.as_ref().and_then(|it| it.failure.as_ref()));
     for change in &report.changes {

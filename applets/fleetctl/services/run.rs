@@ -20,7 +20,6 @@ use super::{
 };
 use crate::fleetctl::exec;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time for which no machine may be able to run the container.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A start that takes longer than this reports its progress.
@@ -234,6 +233,6 @@ async fn wait_for_replica(remote: &Remote, name: &Name) -> Result<String, Error>
             eprintln!("waiting: {}", printable(&reason));
             printed = Some(reason);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(progress::poll_interval(started)).await;
     }
 }

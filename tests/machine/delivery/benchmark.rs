@@ -10,7 +10,7 @@ const MAX_RATIO: f64 = 1.5;
 const SERVICE: &str =
     "init: true, command: httpd -f -h /www, deploy: {replicas: 3, update_config: {monitor: 0s}}";
 
-fn seconds(work: impl FnOnce()) -> f64 {
+pub fn seconds(work: impl FnOnce()) -> f64 {
     let start = Instant::now();
     work();
     start.elapsed().as_secs_f64()

@@ -4,6 +4,7 @@ mod alerts;
 mod benchmark;
 mod builds;
 mod client;
+mod commands;
 mod limits;
 mod releases;
 mod results;

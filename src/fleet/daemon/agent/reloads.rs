@@ -14,7 +14,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct PostponedReloads {
-    /// The installed replicas.
+    /// The installed replicas, and the units that remove volumes.
     replicas: BTreeSet<UnitName>,
     /// Removed units whose old files systemd may still have in memory.
     removed: BTreeSet<UnitName>,
@@ -25,7 +25,7 @@ impl PostponedReloads {
     /// Records a written file. Returns whether the reload can wait, given that the unit had no file.
     pub fn write(&mut self, unit: &UnitName, file: &UnitFile) -> bool {
         self.last_change = Some(Instant::now());
-        container_unit::instance(file).is_ok()
+        (container_unit::instance(file).is_ok() || container_unit::volume(file).is_ok())
             && self.replicas.insert(unit.clone())
             && !self.removed.contains(unit)
     }
