@@ -126,7 +126,7 @@ fn a_replicas_name_resolves_in_any_state_and_is_never_forwarded() {
         assert_eq!(resolve(&state, name), want, "{name}");
     }
     let replacement = Endpoint { address: [10, 212, 16, 3].into(), ..remote(&mut state).clone() };
-    state.endpoints.insert("web@10".into(), replacement);
+    state.endpoints.insert("web@10.service".into(), replacement);
     assert_eq!(resolve(&state, "web-2"), at("10.212.16.3"));
 }
 
