@@ -173,7 +173,7 @@ impl Cluster {
             ];
             let mut machine = Machine::boot(number, units.path(), &flags)?;
             if !args.only_fleetd {
-                daemons.push(daemons::start(&mut machine)?);
+                daemons.push(daemons::start(&mut machine, number)?);
             }
             machines.insert(number, machine);
         }

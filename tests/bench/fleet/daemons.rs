@@ -21,6 +21,7 @@ use proa_fleet_registry::store::Store;
 use proa_machine_api::inventory;
 use proa_network_model::records::{self, Endpoint, Health, Service};
 use proa_update_engine::{locksmith, settings::Endpoints};
+use proa_update_model::reboot::pacing::ROUNDS_PER_FULL_READ;
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     time::{sleep, timeout},
@@ -91,7 +92,7 @@ pub async fn register(client: &Client, number: usize) -> Result {
 }
 
 /// Starts the loops on a machine.
-pub fn start(Machine { tasks, config, started, .. }: &mut Machine) -> Result<Arc<Progress>> {
+pub fn start(Machine { tasks, config, started, .. }: &mut Machine, number: usize) -> Result<Arc<Progress>> {
     let started = started.take().ok_or("the daemons already run")?;
     let (progress, id) = (Arc::new(Progress::default()), config.machine_id.to_string());
     let (netd, proad) = (Store::of(config)?.client(), Store::of(config)?.client());
@@ -109,8 +110,12 @@ pub fn start(Machine { tasks, config, started, .. }: &mut Machine) -> Result<Arc
     }
     tasks.spawn(follow_inventory(proad, registry("machines/"), Arc::clone(&progress)));
     tasks.spawn(async move {
-        loop {
-            let _ = (locks.lock("").await, locks.records().await);
+        // Machines that have booted at different times take turns at the full read.
+        for round in number.. {
+            match round.is_multiple_of(ROUNDS_PER_FULL_READ as usize) {
+                true => drop((locks.lock("").await, locks.records().await)),
+                false => drop(locks.has_records_after(0).await),
+            }
             sleep(POLL_INTERVAL).await;
         }
     });

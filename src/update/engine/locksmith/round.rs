@@ -95,6 +95,13 @@ impl Rounds {
     /// When something could not be looked at or done; nothing is left half done
     /// that the next round does not finish.
     pub async fn once(&mut self) -> Result<Outcome, Error> {
+        if let Some(revision) = self.pacing.quiet_since()
+            && self.pending(None).await?.is_none()
+            && !self.store.has_records_after(revision).await?
+        {
+            return Ok(Outcome::Rested(Why::NothingPending));
+        }
+        self.pacing.found_work();
         // Put back below: while a round fails, nobody may be there to take units.
         let draining = self.draining.take();
         // In this order: the gate's guards are as old as what they guard.
@@ -149,6 +156,13 @@ impl Rounds {
         if mine.is_none() && matches!(step, Step::Claim(_)) {
             members = self.members(&records).await?;
             step = decide(&members);
+        }
+        if step == Step::Rest(Why::NothingPending)
+            && self.holders.is_empty()
+            && records.machines.is_empty()
+            && records.suspects.is_empty()
+        {
+            self.pacing.found_quiet(records.newest_revision());
         }
         self.perform(step, &lock, &records, &members).await
     }

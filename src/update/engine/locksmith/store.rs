@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io::ErrorKind, time::Duration};
 
 use http::Method;
 use proa_base::percent;
-use proa_etcd_api::etcdserverpb::{Compare, LeaseGrantRequest, LeaseRevokeRequest, RequestOp};
+use proa_etcd_api::etcdserverpb::{Compare, LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RequestOp};
 use proa_etcd_api::mvccpb::KeyValue;
 use proa_etcd_client::txn::{self, delete, put};
 use proa_etcd_client::{Client, KeepAlive, Timeouts};
@@ -236,6 +236,20 @@ impl Store {
         Ok(records)
     }
 
+    /// Whether one member has a record that was written after a revision. It does not ask the others.
+    ///
+    /// # Errors
+    /// When the store does not answer.
+    pub async fn has_records_after(&self, revision: i64) -> Result<bool, Error> {
+        let request = RangeRequest {
+            min_mod_revision: revision + 1,
+            keys_only: true,
+            serializable: true,
+            ..txn::under(PREFIX)
+        };
+        Ok(!self.client.range(request).await?.kvs.is_empty())
+    }
+
     async fn range(&self, prefix: &str) -> Result<Vec<KeyValue>, Error> {
         let mut all = Vec::new();
         let take = |page| {
@@ -333,6 +347,11 @@ impl Store {
 }
 
 impl Records {
+    /// The revision of the last write of a record, or 0.
+    pub fn newest_revision(&self) -> i64 {
+        self.revisions.values().copied().max().unwrap_or(0)
+    }
+
     fn take(&mut self, kv: &KeyValue) {
         let key = String::from_utf8_lossy(&kv.key).into_owned();
         // The name of a machine of somebody else's may have a slash.

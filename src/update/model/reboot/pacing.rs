@@ -17,18 +17,39 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const HOLDERS_PER_INTERVAL: u32 = 16;
 /// The number of holders that adds [`MIN_WAIT`] for the holders, which then poll at most 16 times a second.
 const HOLDERS_PER_WAIT: u32 = 48;
+/// While no machine reboots, one round in this many reads the lock. The others only check that no record has changed.
+pub const ROUNDS_PER_FULL_READ: u32 = 10;
 
 /// One machine's backoff.
 #[derive(Clone, Debug)]
 pub struct Pacing {
     configured: Option<Duration>,
     backoff: Duration,
+    /// The revision of the newest record at the last full read, and the rounds until the next one.
+    quiet: Option<(i64, u32)>,
 }
 
 impl Pacing {
     /// No pause exceeds `configured`, the value of `update.lock-interval` if that is set.
     pub fn new(configured: Option<Duration>) -> Self {
-        Self { configured, backoff: MIN_WAIT }
+        Self { configured, backoff: MIN_WAIT, quiet: None }
+    }
+
+    /// Notes that a full round has found no holder, no record of a machine and nothing to do.
+    pub fn found_quiet(&mut self, newest_revision: i64) {
+        self.quiet = self.configured.is_none().then_some((newest_revision, ROUNDS_PER_FULL_READ - 1));
+    }
+
+    /// Begins a round. It may end at once if no update waits and no record is newer than the returned revision.
+    /// Otherwise, call [`Self::found_work`].
+    pub fn quiet_since(&mut self) -> Option<i64> {
+        self.quiet = self.quiet.and_then(|(revision, left)| Some((revision, left.checked_sub(1)?)));
+        self.quiet.map(|it| it.0)
+    }
+
+    /// Notes that the round reads everything.
+    pub fn found_work(&mut self) {
+        self.quiet = None;
     }
 
     /// The pause after a round that ended with `why`. `random` is any number.
@@ -52,6 +73,19 @@ impl Pacing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_quiet_machine_reads_the_lock_in_every_tenth_round_unless_the_interval_is_set() {
+        for (configured, want) in [(None, 9), (Some(INTERVAL), 0)] {
+            let mut pacing = Pacing::new(configured);
+            assert_eq!(pacing.quiet_since(), None);
+            pacing.found_quiet(7);
+            assert_eq!(Vec::from_iter(std::iter::from_fn(|| pacing.quiet_since())), vec![7; want]);
+            pacing.found_quiet(7);
+            pacing.found_work();
+            assert_eq!(pacing.quiet_since(), None);
+        }
+    }
 
     #[test]
     fn waiting_machines_back_off_within_the_configured_interval() {
