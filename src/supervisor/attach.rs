@@ -65,7 +65,10 @@ pub fn run_attached(unit_file: &Path) -> Result<(), Error> {
         // SAFETY: no pointer is involved.
         unsafe { libc::kill(libc::getpid(), libc::SIGTERM) }
     });
-    let status = run::run_container(&replica, |command| connect_streams(&connection, size, command));
+    // With a terminal, podman relays the output until it exits. A client reads only the first status.
+    let report = |status| connection.send(Frame::Exit(status));
+    let report = size.is_none().then_some(&report as &dyn Fn(u8));
+    let status = run::run_container(&replica, |command| connect_streams(&connection, size, command), report);
     set_ready();
     connection.finish(status.map(|exit| match exit {
         // An interrupted command must not pass for a successful one.

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use proa_fleet_model::runtime::arguments::{
-    self, ENVIRONMENT_FILE, LABEL_FILE, Launch, MONITOR_PID_FILE, PID_FILE,
+    self, ENVIRONMENT_FILE, ID_FILE, LABEL_FILE, Launch, MONITOR_PID_FILE, PID_FILE,
 };
 use proa_fleet_model::runtime::variables::{self, Placeholders};
 use proa_fleet_model::runtime::{health_check, readiness};
@@ -24,6 +24,9 @@ use crate::replica::{self, Replica, set_ready, set_status};
 use crate::supervisor::{End, Lifecycle, Supervisor};
 use crate::{Error, attach, cleanup, files, image, mounts, network, syscall};
 
+const EXITS_DIRECTORY: &str = "/run/libpod/exits";
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
 /// Runs the container of a replica's unit. Returns its exit status, or 0 after a requested stop.
 ///
 /// # Errors
@@ -33,7 +36,7 @@ pub fn run(unit_file: &Path) -> Result<u8, Error> {
     crate::journal::connect(&replica.unit);
     loop {
         if let Some((status, is_stopped)) =
-            run_container(&replica, |command| connect_streams(&replica.instance, command))?
+            run_container(&replica, |command| connect_streams(&replica.instance, command), None)?
         {
             return Ok(if is_stopped { 0 } else { status });
         }
@@ -43,14 +46,17 @@ pub fn run(unit_file: &Path) -> Result<u8, Error> {
 
 /// Runs one container. Returns its exit status and whether the unit was stopped, or `None` if it must start again in a
 /// new network namespace, whatever its restart policy.
+///
+/// If the container exits by itself, `report` may get its status after its last output but before its removal.
 pub fn run_container<S>(
     replica: &Replica,
     connect: impl FnOnce(&mut Command) -> io::Result<S>,
+    report: Option<&dyn Fn(u8)>,
 ) -> Result<Option<(u8, bool)>, Error> {
     let (command, lifecycle, _claims) = prepare(replica)?;
     // Up to here SIGTERM ends the process, which systemd counts as a clean stop.
     let termination = syscall::catch_termination().map_err(Error::io("handle signals"))?;
-    let (status, end) = execute(replica, command, connect, &lifecycle, &termination)?;
+    let (status, end) = execute(replica, command, connect, &lifecycle, &termination, report)?;
     // The container may have noticed the loss first.
     let has_lost_network = end == Some(End::NetworkLost)
         || (status != 0 && lifecycle.network_owner.as_ref().is_some_and(NetworkOwner::has_exited));
@@ -145,8 +151,9 @@ fn execute<S>(
     connect: impl FnOnce(&mut Command) -> io::Result<S>,
     lifecycle: &Lifecycle,
     termination: &impl AsFd,
+    report: Option<&dyn Fn(u8)>,
 ) -> Result<(u8, Option<End>), Error> {
-    let _streams = connect(&mut command).map_err(Error::io("create the container's streams"))?;
+    let streams = connect(&mut command).map_err(Error::io("create the container's streams"))?;
     let pid_file = replica::directory(&replica.unit).join(PID_FILE);
     let start = move || match replica.instance.container.options.iter().any(|it| it == arguments::FOREGROUND)
     {
@@ -161,12 +168,34 @@ fn execute<S>(
     let monitor = files::read_pid(&replica::directory(&replica.unit).join(MONITOR_PID_FILE))?;
     let monitor = Process::open(monitor).map_err(Error::io("watch conmon"))?;
     let network_owner = lifecycle.network_owner.as_ref().map(|owner| owner.process.as_fd());
+    // podman deletes this file with the container.
+    let id = files::read_trimmed(replica::directory(&replica.unit).join(ID_FILE)).ok();
     let supervisor = Supervisor::attach(replica, &monitor, termination.as_fd(), network_owner)?;
     let end = supervisor.map(|supervisor| supervisor.run(lifecycle)).transpose()?;
+    let is_stopped = readable(&[termination.as_fd()], Some(Duration::ZERO)).is_some();
+    if let Some((report, id)) = report.zip(id).filter(|_| !is_stopped && network_owner.is_none())
+        && end.is_none_or(|it| it == End::Exited)
+        && let Some(status) = recorded_status(&id, &monitor)
+    {
+        drop(streams);
+        report(status);
+    }
     let status = monitor.reap().map_err(Error::io("wait for conmon"))?;
     // In the foreground, it may still be relaying the last output.
     podman.wait().map_err(Error::io("wait for podman"))?;
     Ok((if end == Some(End::PostStartFailed) { 1 } else { status }, end))
+}
+
+/// The exit status that conmon records before it has podman remove the container. `None` if conmon exits first.
+fn recorded_status(id: &str, monitor: &Process) -> Option<u8> {
+    loop {
+        if let Ok(status) = files::read_trimmed(Path::new(EXITS_DIRECTORY).join(id)) {
+            return status.parse().ok();
+        }
+        if monitor.exits_within(EXIT_POLL_INTERVAL) {
+            return None;
+        }
+    }
 }
 
 /// Relays the container's output to the journal. Also returns the writer that keeps its input open.

@@ -195,7 +195,9 @@ fn use_deployed_image(job: &mut Definition, service: &ServiceStatus) -> bool {
             printable(named)
         );
     }
-    container.pull = if images::id_of(&image).is_some() { PullPolicy::Never } else { PullPolicy::default() };
+    let is_local =
+        images::id_of(&image).is_some() || (container.pull == PullPolicy::Never && container.image == image);
+    container.pull = if is_local { PullPolicy::Never } else { PullPolicy::default() };
     container.image = image;
     true
 }

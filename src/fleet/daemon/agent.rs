@@ -36,8 +36,10 @@ use crate::{
 use reloads::PostponedReloads;
 pub use support::Support;
 
-/// Between two looks however many hints there are: at most 25 a second.
+/// Between two looks while hints keep coming: at most 25 a second.
 const PAUSE: Duration = Duration::from_millis(40);
+/// The pause after a quiet time. It doubles up to [`PAUSE`], so that a single change is prompt and many are batched.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
 /// A unit whose step failed is tried again after this, then after twice as long, and so on.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// The longest pause between two attempts on one unit.
@@ -145,6 +147,7 @@ impl<M: ServiceManager> Agent<M> {
     pub async fn run(mut self) {
         let changed = self.systemd.changed();
         let mut trouble: Option<String> = None;
+        let mut pause = FIRST_PAUSE;
         loop {
             watchdog::progress(M::POLL_INTERVAL);
             let passed = self.pass().await;
@@ -165,14 +168,19 @@ impl<M: ServiceManager> Agent<M> {
                     false
                 }
             };
-            sleep(PAUSE).await;
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE);
             if again_soon {
                 continue;
             }
+            let idle_since = Instant::now();
             tokio::select! {
                 () = sleep(proa_base::tick::until_next(M::POLL_INTERVAL)) => {}
                 () = changed.notified() => {}
                 Ok(()) = self.schedule.changed() => {}
+            }
+            if idle_since.elapsed() > PAUSE {
+                pause = FIRST_PAUSE;
             }
         }
     }

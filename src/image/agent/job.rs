@@ -28,6 +28,7 @@ use proa_transport::delegation::Principal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::{Mutex, mpsc::Sender};
+use tokio::time::timeout;
 
 /// Marks a request for which another machine has chosen this one.
 const CHOSEN_HEADER: &str = "proa-builder";
@@ -43,6 +44,10 @@ const CONFINED_PROPERTIES: &str = "Wants=netd.service After=netd.service DeviceP
 const MIN_BUDGET_BYTES: u64 = 32 << 20;
 /// The time for which a second copy of an image is retried.
 const COPY_PATIENCE: Duration = Duration::from_secs(45);
+/// The time for which a job waits silently, because the previous one may only be deleting its files.
+const CLEANUP_PATIENCE: Duration = Duration::from_secs(1);
+/// The silence of a job after which its result is looked for.
+const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A machine runs one job at a time.
 pub static RUNNING: Mutex<()> = Mutex::const_new(());
@@ -125,7 +130,7 @@ async fn produce(
 ) -> Result<Vec<Product>> {
     let say = |text: String| client.send(Frame::Stderr(format!("{text}\n").into_bytes()));
     let hostname = system::read("/proc/sys/kernel/hostname");
-    let running = match RUNNING.try_lock() {
+    let running = match timeout(CLEANUP_PATIENCE, RUNNING.lock()).await {
         Ok(running) => running,
         Err(_) => {
             say(format!("waiting for another build on {}", hostname.trim()))
@@ -140,8 +145,12 @@ async fn produce(
         // It has usually ended by itself.
         let _ = systemctl(&format!("stop {UNIT}")).await;
     }
-    drop(running);
-    let products = result?;
+    let (products, end) = result?;
+    // The deletion of a large context takes seconds, in which the image can be deployed.
+    tokio::spawn(async move {
+        end.await;
+        drop(running);
+    });
     for Product { id, names, size_bytes } in &products {
         let add = |images: &mut Images| {
             let image = images.entry(id.clone()).or_default();
@@ -167,12 +176,13 @@ async fn produce(
     Ok(products)
 }
 
+/// Returns the job's products as soon as it has them, and the future of its unit's end.
 async fn run(
     host: &Host,
     confinement: Option<&Confinement>,
     input: &mut Incoming,
     client: &Sender<Frame>,
-) -> Result<Vec<Product>> {
+) -> Result<(Vec<Product>, impl Future<Output = ()> + use<>)> {
     system::remove(RESULT_FILE).await?;
     let (timeout_s, memory) = (host.work.build_timeout.as_secs(), system::read("/proc/meminfo"));
     let available_bytes =
@@ -210,14 +220,21 @@ async fn run(
     };
     let relay = async {
         let mut chunk = vec![0; 32 << 10];
-        while let length @ 1.. = output.read(&mut chunk).await? {
-            client.send(Frame::Stderr(chunk[..length].to_vec())).await?;
+        loop {
+            match timeout(RESULT_POLL_INTERVAL, output.read(&mut chunk)).await.ok().transpose()? {
+                Some(0) => return Result::Ok(child.wait().await?.code()),
+                Some(length) => client.send(Frame::Stderr(chunk[..length].to_vec())).await?,
+                None if system::load::<Vec<Product>>(RESULT_FILE).is_some() => return Ok(Some(0)),
+                None => {}
+            }
         }
-        Result::Ok(child.wait().await?.code())
     };
     let status = tokio::select! { result = upload => result, result = relay => result }?;
     // With status 1, the job has printed the reason.
-    system::load(RESULT_FILE).ok_or_else(|| {
-        if status == Some(1) { "" } else { "the build was killed; it may have run out of memory" }.into()
-    })
+    let failure = if status == Some(1) { "" } else { "the build was killed; it may have run out of memory" };
+    let end = async move {
+        let _ = tokio::io::copy(&mut output, &mut tokio::io::sink()).await;
+        let _ = child.wait().await;
+    };
+    Ok((system::load(RESULT_FILE).ok_or(failure)?, end))
 }
