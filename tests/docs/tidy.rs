@@ -27,7 +27,7 @@ const EDGES: &[(&str, &str, Kind, &[&str])] = &[
     ("src/docker/engine",            "proa-docker-engine",            Kind::Daemon, &["proa-base", "proa-docker-model", "proa-podman-executor", "proa-podman-model", "proa-system"]),
     ("src/docker/model",             "proa-docker-model",             Kind::Pure,   &["proa-base"]),
     ("src/etcd/api",                 "proa-etcd-api",                 Kind::Pure,   &["proa-base"]),
-    ("src/etcd/client",              "proa-etcd-client",              Kind::Io,     &["proa-etcd-api", "proa-key", "proa-transport"]),
+    ("src/etcd/client",              "proa-etcd-client",              Kind::Io,     &["proa-base", "proa-etcd-api", "proa-key", "proa-transport"]),
     ("src/etcd/member",              "proa-etcd-member",              Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-transport"]),
     ("src/etcd/replica",             "proa-etcd-replica",             Kind::Pure,   &["proa-base"]),
     ("src/etcd/server",              "proa-etcd-server",              Kind::Io,     &["proa-base", "proa-etcd-api", "proa-etcd-client", "proa-etcd-member", "proa-etcd-replica", "proa-etcd-store", "proa-key", "proa-transport"]),

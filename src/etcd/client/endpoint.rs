@@ -1,14 +1,14 @@
 //! The members a client may ask, and which of them it asks now.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proa_etcd_api::url::{self, Address, Url};
 use proa_transport::tls::{ClientTls, TlsFiles};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{dial::Dialer, error::Error};
+use crate::{backoff::Backoff, dial::Dialer, error::Error};
 
 /// A dead connection is noticed after this plus [`PING_TIMEOUT`]. Servers of
 /// the Go implementation close a connection pinged more often than every 5 s.
@@ -60,7 +60,8 @@ impl Members {
                 None if url.encrypted => Some(ClientTls::new(grpc_files(TlsFiles::default()))?),
                 None => None,
             };
-            let dialer = Dialer { url, tls, patience: connect_timeout };
+            let backoff = Arc::new(Mutex::new(Backoff::new(endpoints.len())));
+            let dialer = Dialer { url, tls, patience: connect_timeout, backoff };
             let endpoint = Endpoint::from_shared(uri)
                 .map_err(|error| bad(text, &error.to_string()))?
                 .http2_keep_alive_interval(PING_INTERVAL)

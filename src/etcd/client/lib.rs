@@ -3,6 +3,7 @@
 //! Every call has a deadline, and every call may end as [`Error::Unavailable`]:
 //! that is an ordinary state of a cluster, not a reason to end a process.
 
+mod backoff;
 mod call;
 mod dial;
 mod endpoint;

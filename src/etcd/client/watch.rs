@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -27,6 +27,10 @@ use prost::bytes::Bytes;
 const QUEUE_ITEMS: usize = 64;
 /// Between two attempts to reach a member, so that a lost store costs little.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The same after [`QUICK_RETRIES`] attempts, none of which has lasted for [`LASTING`].
+const LONG_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const QUICK_RETRIES: u64 = 40;
+const LASTING: Duration = Duration::from_secs(10);
 /// Questions for progress that wait for the connection; one answer serves them all.
 const PROGRESS_QUESTIONS: usize = 1;
 /// Tells the member to end the stream when it has lost the majority, instead
@@ -219,8 +223,11 @@ struct Finished;
 
 impl Worker {
     async fn run(mut self, on_disconnect: OnDisconnect) {
+        let (mut failures, mut attempted) = (0, Instant::now());
         while self.connect_and_follow().await.is_ok() {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            failures = if attempted.elapsed() > LASTING { 0 } else { failures + 1 };
+            tokio::time::sleep(if failures > QUICK_RETRIES { LONG_RETRY_PAUSE } else { RETRY_PAUSE }).await;
+            attempted = Instant::now();
             if on_disconnect == OnDisconnect::End {
                 return;
             }
