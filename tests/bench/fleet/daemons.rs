@@ -111,7 +111,9 @@ pub fn start(Machine { tasks, config, started, .. }: &mut Machine, number: usize
     tasks.spawn(follow_inventory(proad, registry("machines/"), Arc::clone(&progress)));
     tasks.spawn(async move {
         // Machines that have booted at different times take turns at the full read.
-        for round in number.. {
+        let mut round = number;
+        loop {
+            round += 1;
             match round.is_multiple_of(ROUNDS_PER_FULL_READ as usize) {
                 true => drop((locks.lock("").await, locks.records().await)),
                 false => drop(locks.has_records_after(0).await),
