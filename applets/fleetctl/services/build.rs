@@ -1,6 +1,6 @@
 //! Gives the services of a project their built or loaded images, and `fleetctl build`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use argh::{ArgsInfo, FromArgs};
@@ -190,12 +190,12 @@ pub async fn resolve(remote: &Remote, loaded: &mut Loaded, wishes: &Wishes) -> R
     let inputs = read_inputs(loaded, wishes)?;
     // One service's secret may be in the context of another.
     let secret_files = Vec::from_iter(inputs.values().flat_map(|it| it.secret_files.clone()));
-    let mut listings = BTreeMap::new();
+    let mut credentials = std::collections::BTreeSet::new();
     for (name, input) in &inputs {
-        listings
-            .insert(name, input.list(&secret_files).map_err(|error| message(format!("{name}: {error}")))?);
+        let listings = input.list(&secret_files).map_err(|error| message(format!("{name}: {error}")))?;
+        credentials.extend(listings.into_iter().flat_map(|it| it.credentials));
     }
-    for path in BTreeSet::from_iter(listings.values().flatten().flat_map(|it| &it.credentials)) {
+    for path in credentials {
         eprintln!(
             "WARNING: {} is left out of the build, because it gives access to a cluster; add it to .dockerignore, and \
              pass it as a secret if a service needs it",
@@ -221,7 +221,7 @@ pub async fn resolve(remote: &Remote, loaded: &mut Loaded, wishes: &Wishes) -> R
         let reference = build(
             remote,
             (&loaded.stack.name, name, &project),
-            (input, &listings[name]),
+            (input, &secret_files),
             (&references, &listed),
             wishes,
         )
@@ -230,7 +230,6 @@ pub async fn resolve(remote: &Remote, loaded: &mut Loaded, wishes: &Wishes) -> R
         references.insert(canonical_name(&input.build.name), reference.clone());
         built.insert(name.clone(), reference);
     }
-    drop(listings);
     drop(inputs);
     for (name, service) in &mut loaded.stack.services {
         let Workload::Container(container) = &mut service.spec.workload else { continue };
@@ -288,7 +287,7 @@ pub async fn list_images(remote: &Remote, loaded: &Loaded, is_optional: bool) ->
 async fn build(
     remote: &Remote,
     (stack, name, project): (&Name, &Name, &Option<Name>),
-    (input, listings): (&Input<'_>, &[Listing<'_>]),
+    (input, secret_files): (&Input<'_>, &[std::fs::Metadata]),
     (references, listed): (&BTreeMap<String, String>, &[Listed]),
     wishes: &Wishes,
 ) -> Result<String, Error> {
@@ -302,7 +301,8 @@ async fn build(
         let renamed = Some(image).filter(|it| *it != alias && !alias.contains('$'));
         job.images.extend(own.or(renamed).map(|it| (alias.clone(), it.clone())));
     }
-    let (archive, files) = proa_image_client::archive(listings, &[]).map_err(message)?;
+    let (archive, files) =
+        input.list(secret_files).and_then(|it| proa_image_client::archive(&it, &[])).map_err(message)?;
     // As in Docker, the value of a secret is not part of the cache's key.
     let digest = |job: &job::Build, options: &[String]| {
         let settings = serde_json::json!([
