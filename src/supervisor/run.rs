@@ -63,7 +63,7 @@ pub fn run_container<S>(
     if has_lost_network {
         syscall::release_termination();
     }
-    let is_stopped = readable(&[termination.as_fd()], Some(Duration::ZERO)).is_some();
+    let is_stopped = is_requested(&termination);
     // With RemainAfterExit=, systemd would run `cleanup` only when the unit is stopped.
     if let Err(error) = cleanup::remove_remains(&replica.unit) {
         eprintln!("warning: {}", proa_base::cli::chain(&error));
@@ -168,14 +168,12 @@ fn execute<S>(
     let monitor = files::read_pid(&replica::directory(&replica.unit).join(MONITOR_PID_FILE))?;
     let monitor = Process::open(monitor).map_err(Error::io("watch conmon"))?;
     let network_owner = lifecycle.network_owner.as_ref().map(|owner| owner.process.as_fd());
-    // podman deletes this file with the container.
-    let id = files::read_trimmed(replica::directory(&replica.unit).join(ID_FILE)).ok();
     let supervisor = Supervisor::attach(replica, &monitor, termination.as_fd(), network_owner)?;
     let end = supervisor.map(|supervisor| supervisor.run(lifecycle)).transpose()?;
-    let is_stopped = readable(&[termination.as_fd()], Some(Duration::ZERO)).is_some();
-    if let Some((report, id)) = report.zip(id).filter(|_| !is_stopped && network_owner.is_none())
+    if let Some(report) = report.filter(|_| network_owner.is_none())
         && end.is_none_or(|it| it == End::Exited)
-        && let Some(status) = recorded_status(&id, &monitor)
+        && !is_requested(termination)
+        && let Some(status) = recorded_status(replica, &monitor)
     {
         drop(streams);
         report(status);
@@ -186,10 +184,15 @@ fn execute<S>(
     Ok((if end == Some(End::PostStartFailed) { 1 } else { status }, end))
 }
 
-/// The exit status that conmon records before it has podman remove the container. `None` if conmon exits first.
-fn recorded_status(id: &str, monitor: &Process) -> Option<u8> {
+fn is_requested(termination: &impl AsFd) -> bool {
+    readable(&[termination.as_fd()], Some(Duration::ZERO)).is_some()
+}
+
+/// The exit status that conmon records before it has podman remove the container. `None` if the removal is faster.
+fn recorded_status(replica: &Replica, monitor: &Process) -> Option<u8> {
+    let id = files::read_trimmed(replica::directory(&replica.unit).join(ID_FILE)).ok()?;
     loop {
-        if let Ok(status) = files::read_trimmed(Path::new(EXITS_DIRECTORY).join(id)) {
+        if let Ok(status) = files::read_trimmed(Path::new(EXITS_DIRECTORY).join(&id)) {
             return status.parse().ok();
         }
         if monitor.exits_within(EXIT_POLL_INTERVAL) {
