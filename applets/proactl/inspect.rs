@@ -97,7 +97,8 @@ fn row(Report { machine, status, locked, .. }: &Report) -> [String; 10] {
                 .iter()
                 .filter(|it| it.state != TrialState::Reverted)
                 .map(|_| "unconfirmed settings".into());
-            Some(it.problems.iter().cloned().chain(trial).collect::<Vec<_>>().join(", "))
+            let unreliable = it.is_unreliable.then(|| "unreliable".into());
+            Some(it.problems.iter().cloned().chain(unreliable).chain(trial).collect::<Vec<_>>().join(", "))
                 .filter(|it| !it.is_empty())
                 .unwrap_or("healthy".into())
         });

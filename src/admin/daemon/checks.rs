@@ -54,7 +54,6 @@ pub async fn run(daemon: &Daemon) -> Checks {
         refused_ports: open_ports_if(Permission::Denied),
         has_public_peer_ports: proa_network_client::status::has_public_peer_ports(),
         serving_faults: health.fitness.local_faults().map(str::to_owned).collect(),
-        is_unreliable: health.fitness.is_unreliable,
         hung_daemons: restarts.collect(),
         fsync_ms,
         mtu: local.map_or(0, |local| mtu(&local.interface)),

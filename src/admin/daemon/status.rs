@@ -81,6 +81,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         services: sampler.services.clone(),
         routes: sampler.traffic.recent(),
         problems,
+        is_unreliable: proa_network_client::status::read_health().is_ok_and(|it| it.fitness.is_unreliable),
         store: Store {
             has_quorum: registration.is_ok(),
             has_data,

@@ -41,6 +41,8 @@ pub struct Status {
     pub routes: BTreeMap<String, crate::traffic::Traffic>,
     /// The reasons why the machine is not healthy.
     pub problems: Vec<String>,
+    /// Whether another machine finds that this one loses packets or keeps failing.
+    pub is_unreliable: bool,
     /// The store, as this machine sees it.
     pub store: Store,
     /// The names of the trusted cluster keys, the machine's own first.
@@ -175,8 +177,6 @@ pub struct Checks {
     pub blackholes: Vec<String>,
     /// The reasons why the machine cannot serve traffic, apart from broken tunnels.
     pub serving_faults: Vec<String>,
-    /// Whether another machine finds that this one loses packets or keeps failing.
-    pub is_unreliable: bool,
     /// The seconds since netd restarted a daemon that hung, by unit.
     pub hung_daemons: BTreeMap<String, u64>,
     /// The restart counts of the units that keep restarting.

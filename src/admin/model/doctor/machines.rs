@@ -127,6 +127,10 @@ fn health(name: &str, status: &Status, observation: &Observation, findings: &mut
         );
         findings.error("full-disk", format!("/var on {name} is {}% full", status.usage.disk_percent), remedy);
     }
+    if status.is_unreliable {
+        let cause = format!("{name} loses packets or keeps failing, so traffic and replicas avoid it");
+        findings.warning("unreliable-machine", cause, "check its network interface, cable and switch port");
+    }
     // Without a quorum, every machine has the same symptoms.
     if let Some(problems) = list(&status.problems).filter(|_| observation.view.is_some()) {
         findings.error(
@@ -167,10 +171,6 @@ fn probes(name: &str, checks: &Checks, observation: &Observation, findings: &mut
     if let Some(faults) = list(&checks.serving_faults) {
         let remedy = format!("read proactl logs -u netd -m {name}");
         findings.error("cannot-serve", format!("{name} cannot serve traffic: {faults}"), remedy);
-    }
-    if checks.is_unreliable {
-        let cause = format!("{name} loses packets or keeps failing, so traffic and replicas avoid it");
-        findings.warning("unreliable-machine", cause, "check its network interface, cable and switch port");
     }
     for (unit, age_s) in checks.hung_daemons.iter().filter(|(_, age_s)| **age_s < RECENT_HANG_S) {
         let cause = format!("{unit} on {name} hung and was restarted {} ago", age(*age_s));

@@ -68,7 +68,9 @@ fn a_hang_is_reported_while_it_lasts_and_for_a_while_after_the_restart() {
     let restarted = |age_s| Checks { hung_daemons: [("netd-dns".into(), age_s)].into(), ..Checks::default() };
     check("cannot-serve", with(Checks { serving_faults: vec!["no proxy".into()], ..Checks::default() }));
     check("hung-daemon", with(restarted(60)));
-    check("unreliable-machine", with(Checks { is_unreliable: true, ..Checks::default() }));
+    check("unreliable-machine", |it, _| {
+        it.machines[0].status.iter_mut().for_each(|it| it.is_unreliable = true)
+    });
     check("", with(restarted(3600)));
 }
 
