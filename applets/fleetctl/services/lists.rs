@@ -94,7 +94,8 @@ pub fn explained_state(service: &ServiceStatus) -> String {
         (None, [], Some(failure)) => format!("version {} failed: {}", failure.version, failure.reason),
         (None, [], None) => return state(service),
     };
-    format!("{} ({cause})", state(service))
+    let delay = service.awaited_s().map(|it| format!("; failover_delay is {}", proa_machine_api::age(it)));
+    format!("{} ({cause}{})", state(service), delay.unwrap_or_default())
 }
 
 /// Runs `fleetctl list-services`.

@@ -125,7 +125,13 @@ fn check_service(view: &View, service: &ServiceStatus, findings: &mut Findings) 
     if service.state == State::Degraded {
         let cause = format!("service {name} has {} of {} replicas ready", service.ready, service.desired);
         let report = if service.ready == 0 { Findings::error } else { Findings::warning };
-        report(findings, "degraded-service", cause, format!("read fleetctl logs {name}"));
+        let remedy = match service.awaited_s().map(proa_machine_api::age) {
+            Some(delay) => format!(
+                "it waits up to {delay} for a machine that is down; fleetctl restart {name} ends that"
+            ),
+            None => format!("read fleetctl logs {name}"),
+        };
+        report(findings, "degraded-service", cause, remedy);
     }
     if let Some(failure) = service.failure.as_ref().filter(|_| service.state == State::Failed) {
         let remedy = format!("read fleetctl logs {name}, and deploy a fix with fleetctl up");

@@ -71,6 +71,9 @@ pub struct ServiceStatus {
     /// Whether it is the container of a `fleetctl run`.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub one_off: bool,
+    /// The time for which a replica waits for a machine that is down.
+    #[serde(default, rename = "failoverDelayMs", skip_serializing_if = "super::is_default")]
+    pub failover_delay_ms: u64,
     /// The runs of a scheduled job.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub runs: Option<Runs>,
@@ -159,6 +162,12 @@ impl ServiceStatus {
     pub fn down_machines(&self) -> BTreeSet<&str> {
         let affected = self.replicas.iter().filter(|it| it.is_machine_down && it.phase != Phase::Completed);
         affected.map(|it| it.machine.as_str()).collect()
+    }
+
+    /// Its failover delay in seconds, if a replica waits for its machine because of that.
+    pub fn awaited_s(&self) -> Option<u64> {
+        let is_waiting = self.replicas.iter().any(|it| it.is_machine_down && it.phase == Phase::Running);
+        (is_waiting && self.failover_delay_ms > 0).then(|| self.failover_delay_ms.div_ceil(1000))
     }
 }
 
@@ -293,6 +302,7 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         exited: state == State::Completed && is_server(catalog, name, spec),
         job: spec.job,
         one_off: spec.one_off,
+        failover_delay_ms: spec.failover_delay_ms,
         release: super::release::Summary::of(catalog, &record.stack),
         auto_update: record.auto_update.clone(),
         runs: spec

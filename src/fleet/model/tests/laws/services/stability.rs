@@ -144,7 +144,10 @@ fn a_failover_delay_outlasts_a_short_failure_but_not_a_long_one() {
         deploy(&mut world, 1, 1, |_, it| it.failover_delay_ms = 60_000);
         let mut network = Network::new(world, 1);
         network.set_faults(&[Fault::Flapping { machine: 1, down_s, period_s: u64::MAX }]);
-        network.run(100);
+        network.run(20);
+        assert_eq!(network.world.status("s-web0").awaited_s(), Some(60));
+        network.run(80);
+        assert_eq!(network.world.status("s-web0").awaited_s(), None);
         assert_eq!((network.moves, network.loads().iter().sum::<usize>()), (want, 1), "{down_s} s");
     }
 }
