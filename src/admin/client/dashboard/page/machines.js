@@ -5,8 +5,12 @@ import { current, when } from "./known.js";
 import { ago, badge, chart, detailed, duration, progress, RESOURCES, size, table, tile } from "./widgets.js";
 
 /** @type {(machine: Machine) => string} */
-export const health = ({ status, locked }) =>
-  locked ? "locked" : !status ? "unreachable" : status.problems.length ? "unhealthy" : "healthy";
+export const health = ({ status, locked }) => {
+  if (locked) return "locked";
+  if (!status) return "unreachable";
+  if (status.problems.length) return "unhealthy";
+  return status.is_unreliable ? "unreliable" : "healthy";
+};
 /** @type {(model: Model) => Status[]} */
 export const statuses = (model) => model.machines.flatMap((machine) => machine.status ?? []);
 

@@ -9,6 +9,7 @@ interface Status {
   services: Record<string, number[]>;
   routes?: Record<string, Traffic>;
   problems: string[];
+  is_unreliable?: boolean;
   store: { has_quorum: boolean; members: Record<string, string[]>; member: Member | null };
   update: { state: string; percent: number; error: string; group: string; packages_unix_s: number | null };
   backups: { name: string; created_unix_s: number; revision: number; size_bytes: number }[];
