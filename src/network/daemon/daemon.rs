@@ -202,7 +202,8 @@ impl Daemon {
             tokio::select! {
                 _ = termination.recv() => {
                     self.peers.send(mesh::broadcast(&self.state, &Message::Goodbye));
-                    return Ok(());
+                    // The other tasks would report their closed channels as faults.
+                    std::process::exit(0);
                 }
                 Some(call) = calls.recv() => self.handle(call),
                 Ok(()) = self.store.cluster.changed() => self.store.cluster.mark_changed(),
