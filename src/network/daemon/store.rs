@@ -25,7 +25,6 @@ const GATHER_RATIO: u32 = 50;
 /// A shorter pause is left out, so that a small cluster follows each change at once.
 const MIN_GATHER: Duration = Duration::from_millis(50);
 const MAX_GATHER: Duration = Duration::from_millis(500);
-const RESTORED: &str = "the store's revision has decreased";
 /// Small, because a service's record includes its history.
 const SERVICES_PER_PAGE: i64 = 100;
 /// Large, because the store counts all remaining keys for each page.
@@ -151,11 +150,10 @@ impl Task {
     async fn catch_up(&self, changes: &mut Changes, cluster: &mut Cluster) -> Result<(), Failure> {
         loop {
             sleep(RETRY_INTERVAL).await;
-            let Ok(current) = self.client.range(txn::one(PREFIX)).await else { continue };
-            let current = current.header.map_or(0, |header| header.revision);
-            if current < cluster.revision {
-                return Err(RESTORED.into());
-            }
+            let current = match self.read_revision(cluster).await {
+                Err(error) if error.is::<StoreError>() => continue,
+                result => result?,
+            };
             let (own, services) = changes.get_mut();
             for watch in [own, services] {
                 let reached = async {
@@ -188,9 +186,6 @@ impl Task {
 
     /// Returns the revision that the item's watch has reached, or 0.
     fn record(&self, item: Option<WatchItem>, cluster: &mut Cluster) -> Result<i64, Failure> {
-        if matches!(item, Some(WatchItem::Begun { revision }) if revision < cluster.revision) {
-            return Err(RESTORED.into());
-        }
         let Delivery { revision, changes } = Delivery::of(item)?;
         for (kind, record) in changes {
             let value = (kind == EventType::Put).then_some(&record.value[..]);
@@ -231,14 +226,24 @@ impl Task {
         }
     }
 
+    /// The store's revision. Only a quorum read can show that it has decreased, because any one member may lag.
+    async fn read_revision(&self, cluster: &Cluster) -> Result<i64, Failure> {
+        let current = self.client.range(txn::one(PREFIX)).await?.header.map_or(0, |header| header.revision);
+        if current < cluster.revision {
+            Err("the store's revision has decreased".into())
+        } else {
+            Ok(current)
+        }
+    }
+
     /// Detects a store that is down or was restored from a snapshot, and deletes expired records.
     async fn maintain(&self, changes: &mut Changes, cluster: &mut Cluster) -> Result<(), Failure> {
         let (own, _) = changes.get_mut();
         own.request_progress();
-        // Only a member with a leader serves a watch.
+        // Only a member with a leader responds, and only if the watch is not ahead of it.
         match timeout(self.request_timeout, own.next()).await {
             Ok(item) => drop(self.record(item, cluster)?),
-            Err(_) => drop(self.client.range(txn::one(PREFIX)).await?),
+            Err(_) => drop(self.read_revision(cluster).await?),
         }
         let expired = self.expired.borrow().clone();
         for (subnet, expiry) in expired {
