@@ -127,6 +127,7 @@ fn traffic_avoids_a_holder_that_loses_half_of_its_packets() {
     assert!(failed * 100 <= samples.len());
     machine.ask("nft delete table netdev fault");
     wait_for_finding(machine, "unreliable-machine");
+    machine.wait_for("proactl status | grep -w unreliable");
     wait_until_all_pass(&cluster);
 }
 
