@@ -4,7 +4,7 @@
 # The options are those of tikv-jemalloc-sys in a release build. Its build script would compile every file three
 # times for each profile, and take longest without optimization.
 #
-# With four arenas for each core, or with huge pages, a daemon's resident memory grows for hours while its heap does not.
+# Few arenas and no huge pages limit the memory over which a daemon's small heap can spread.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . buildroot/cache.sh
