@@ -71,7 +71,7 @@ pub struct ServiceStatus {
     /// Whether it is the container of a `fleetctl run`.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub one_off: bool,
-    /// The time for which a replica waits for a machine that is down.
+    /// The time for which a replica waits for a machine that is down; 0 if it cannot leave that machine.
     #[serde(default, rename = "failoverDelayMs", skip_serializing_if = "super::is_default")]
     pub failover_delay_ms: u64,
     /// The runs of a scheduled job.
@@ -167,7 +167,8 @@ impl ServiceStatus {
     /// Its failover delay in seconds, if a replica waits for its machine because of that.
     pub fn awaited_s(&self) -> Option<u64> {
         let is_waiting = self.replicas.iter().any(|it| it.is_machine_down && it.phase == Phase::Running);
-        (is_waiting && self.failover_delay_ms > 0).then(|| self.failover_delay_ms.div_ceil(1000))
+        (is_waiting && self.waiting.is_none() && self.failover_delay_ms > 0)
+            .then(|| self.failover_delay_ms.div_ceil(1000))
     }
 }
 
@@ -302,7 +303,7 @@ fn service(cluster: &Cluster, name: &Name, record: &ServiceRecord, now_unix_s: u
         exited: state == State::Completed && is_server(catalog, name, spec),
         job: spec.job,
         one_off: spec.one_off,
-        failover_delay_ms: spec.failover_delay_ms,
+        failover_delay_ms: if spec.is_bound() { 0 } else { spec.failover_delay_ms },
         release: super::release::Summary::of(catalog, &record.stack),
         auto_update: record.auto_update.clone(),
         runs: spec

@@ -153,6 +153,17 @@ fn a_failover_delay_outlasts_a_short_failure_but_not_a_long_one() {
 }
 
 #[test]
+fn a_replica_that_cannot_fail_over_is_not_said_to_wait_for_a_delay() {
+    let mut world = Simulation::new(3);
+    deploy(&mut world, 1, 1, |_, it| {
+        (it.failover_delay_ms, it.volumes) = (60_000, [volume("s_data")].into())
+    });
+    [2, 3].into_iter().for_each(|voter| world.store.vote(voter, &[1], 2));
+    let status = world.status("s-web0");
+    assert_eq!((status.down_machines().len(), status.awaited_s()), (1, None));
+}
+
+#[test]
 fn a_replica_that_was_replaced_in_its_absence_is_on_record() {
     let mut network = cluster(3, 1, 1, 1);
     network.set_faults(&[BLIP]);
